@@ -34,7 +34,7 @@ RUN --mount=type=cache,id=quorate-registry,target=/usr/local/cargo/registry \
     && cp target/dist/quorate /quorate
 
 FROM ${RUNTIME_IMAGE}
-ARG VERSION=0.8.0
+ARG VERSION=0.9.0
 LABEL org.opencontainers.image.title="quorate" \
       org.opencontainers.image.description="A leaderless, Dynamo-style quorum database" \
       org.opencontainers.image.licenses="Apache-2.0" \

@@ -516,8 +516,9 @@ run_python_bench() {
     "$venv/bin/python" "$program" "$quorate" "$@"
 }
 
+# Only the previous release works beside this checkout. tests/compat/main.rs names the same two.
 # shellcheck disable=SC2034
-RELEASES='0.1.0 0.2.0 0.3.0 0.4.0 0.5.0 0.6.0 0.7.0'
+PREVIOUS_RELEASE=0.8.0 REFUSED_RELEASE=0.7.0
 
 # Prints the commit of the release $1, or fails if there is no such release.
 commit_of() {
@@ -529,6 +530,7 @@ commit_of() {
     0.5.0) echo d105d50b ;;
     0.6.0) echo a5b24911 ;;
     0.7.0) echo f799d498 ;;
+    0.8.0) echo 764273b5 ;;
     *) return 1 ;;
   esac
 }

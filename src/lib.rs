@@ -17,8 +17,14 @@
 //! A [`BucketHandle`] works the same over a [`Node`] in your process, a `Client` of a remote cluster, a [`NearCache`]
 //! in front of either, and a [`MockKv`] in tests. [`Builder`] adds disk storage, peers and HTTP listeners. The [`Kv`]
 //! trait underneath exposes contexts, metadata and key listing.
+//!
+//! The API is what these pages show, at the paths where they show it. **Hidden items are not API**: they are public only
+//! for Quorate's own binary and tests, and any release may change or remove them. A release may also add fields to a
+//! struct of options, so end its literal with `..Default::default()`.
 
 #![warn(clippy::match_bool)]
+// Only a build with every feature can tell which code is dead.
+#![cfg_attr(not(all(feature = "backup", feature = "unstable")), allow(dead_code, unused_imports))]
 
 #[doc(no_inline)]
 pub use bytes::Bytes;
@@ -27,18 +33,18 @@ pub use bytes::Bytes;
 pub use client::Client;
 #[doc(inline)]
 pub use kv::{
-    BucketHandle, Confirmation, ContextToken, Error, ErrorCode, Json, KeyEntry, Kv, LockGuard, NearCache,
-    NearCacheStats, Outcome, ReadAnswer, Session, SiblingView, Value, WriteAnswer, mock::MockKv,
+    BoxError, BucketHandle, ChangeOptions, Codec, Condition, Confirmation, ContextToken, Counter, Error, ErrorCode,
+    HandleError, Json, KeyEntry, Kv, LockGuard, Map, NearCache, NearCacheStats, Outcome, ReadAnswer, Session, Set,
+    SiblingView, Update, Value, Version, WriteAnswer, mock::MockKv,
 };
 #[doc(inline)]
 pub use node::{Builder, Node};
 #[doc(inline)]
+pub use platform::env::BoxFuture;
+#[doc(inline)]
 pub use protocol::quorum::Level;
 #[doc(inline)]
 pub use protocol::types::{Bucket, Key, ObjectId};
-// The contents of these modules can be imported from the crate root too.
-#[doc(hidden)]
-pub use {changes::*, errors::*, listing::*, options::*};
 
 /// Settings of nodes, clients and requests.
 pub mod options {
@@ -51,14 +57,21 @@ pub mod options {
     #[doc(inline)]
     pub use crate::{
         datatypes::atomic::{Condition, Version},
-        kv::{BucketOptions, Lifetime, Patch, ReadOptions, Update, WriteOptions, WriteRequest},
-        node::{Config, FleetOptions, NodeOptions, OnDataLoss, ResourceOptions},
+        dynamo::replica::Reserve,
+        kv::mock::MockRules,
+        kv::{BucketOptions, Lifetime, Patch, ReadOptions, RepairMode, Update, WriteOptions, WriteRequest},
+        node::{CacheOptions, ChangeLogOptions, ClusterConfig, Config, FleetOptions, NodeConfig, NodeOptions},
+        node::{OnDataLoss, ResourceOptions, SampleRate},
         platform::security::{AccessOptions, TlsMode, TlsOptions},
+        platform::storage::Durability,
     };
 }
 
 /// Errors of startup, shutdown, clients and bucket handles, and the reasons of request errors.
 pub mod errors {
+    #[cfg(feature = "cli")]
+    #[doc(inline)]
+    pub use crate::cli::config::SettingsError;
     #[cfg(feature = "client")]
     #[doc(inline)]
     pub use crate::client::{ClientBuildError, ClientError};
@@ -66,8 +79,10 @@ pub mod errors {
     pub use crate::{
         datatypes::atomic::InvalidVersion,
         kv::cache::{CacheProblem, CacheProblemKind},
-        kv::{ErrorReason, HandleError},
-        node::{HandOverError, StartError, StopError},
+        kv::{ErrorReason, HandleError, ReplicaReport},
+        node::{ConfigError, HandOverError, InvalidSampleRate, StartError, StopError},
+        platform::storage::{Keyspace, StorageError},
+        protocol::types::{InvalidBucket, InvalidKey},
     };
 }
 
@@ -93,7 +108,8 @@ pub mod indexes {
 pub mod listing {
     #[doc(inline)]
     pub use crate::kv::{
-        ElementPage, KeyPage, ListOptions, ListRange, Pages, RangeKey, RangePage, Scan, ScanEntry, ScanPage,
+        ElementPage, KeyGap, KeyPage, KeyView, ListCursor, ListOptions, ListRange, Pages, RangeKey, RangePage, Scan,
+        ScanEntry, ScanPage,
     };
 }
 
@@ -106,22 +122,67 @@ pub mod diagnostics {
     };
 }
 
-// The source folders, lowest first, as in `docs/architecture.md`. Those that are public stay so for compatibility.
-mod protocol;
+/// Many reads and writes in one request.
+pub mod batch {
+    #[doc(inline)]
+    pub use crate::kv::batch::{BatchResult, Operation};
+}
 
-mod platform;
+/// Times, IDs, tokens and the other parts of requests and responses.
+pub mod types {
+    #[doc(inline)]
+    pub use crate::{
+        kv::{BucketDefaults, Counted, ETag, FloorToken},
+        protocol::causality::Dot,
+        protocol::quorum::{Explain, ExplainedReplica, ReplicaResult, Role},
+        protocol::types::{ActorId, ClusterId, Digest, PartitionId, RequestName, Stamp, Token, Trace, TraceId, Wall},
+    };
+}
 
-mod datatypes;
+/// The requests and responses of an operator's calls.
+pub mod admin {
+    #[doc(inline)]
+    pub use crate::{
+        dynamo::cluster::JoinState,
+        dynamo::repair::{Repaired, Scope},
+        kv::admin::layouts::{
+            AbortRequest, CandidateView, CommitRequest, ForceRequest, LabelsRequest, LayoutChangeStarted,
+            LayoutSummary, LayoutView, MoveView, OperationView, PlanRequest, PlanView, PlannedMember, PlannedZone,
+            Replacement, RiskView, SkipRequest, TrackerView, WaitView,
+        },
+        kv::admin::{
+            Addresses, BucketDetails, BucketList, BucketStatistics, BucketView, Buckets, CacheView, ChangeView,
+            ClockConfirmation, ConfirmedClock, DiskFault, DiskFaultView, DrainView, FaultKind, FaultRequest, FaultView,
+            FaultsView, GcBlocker, GuardRails, HealthWarning, HintTarget, HintsLeft, HintsView, HintsWaited,
+            MemberView, Members, OlderRing, Overlap, OwnerView, Owners, PartitionView, Placement, Precondition,
+            PurgeOptions, Reachability, RegionView, RegionsView, RepairBegun, RepairRequest, RepairView, RingView,
+            ScrubView, SnapshotBegun, SnapshotMember, SnapshotRequest, SnapshotView, SnapshotsView, StalenessCounts,
+            StalenessView, Status, TombstonesView, UnreachableMember, WorkerCommand, WorkerView, WorkersView,
+        },
+    };
+}
+
+// The source folders, lowest first, as in `docs/architecture.md`. Some are public only for the binary and the tests.
+#[doc(hidden)]
+pub mod protocol;
+
+#[doc(hidden)]
+pub mod platform;
+
+#[doc(hidden)]
+pub mod datatypes;
 
 #[doc(hidden)]
 pub mod kv;
 
-mod dynamo;
+#[doc(hidden)]
+pub mod dynamo;
 
 mod features;
 
 #[cfg(feature = "http")]
-mod server;
+#[doc(hidden)]
+pub mod server;
 
 #[cfg(feature = "client")]
 #[doc(hidden)]
@@ -138,23 +199,20 @@ pub mod sim;
 #[doc(hidden)]
 pub mod cli;
 
-mod compat;
-pub use compat::*;
-
 /// Runs the examples in the embedding guide as doctests.
 #[cfg(all(doctest, feature = "cli"))]
 #[doc = include_str!("../docs/guides/embedding.md")]
-pub struct Guide;
+struct Guide;
 
 /// Runs the example in the data modelling guide as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/guides/data-modelling.md")]
-pub struct DataModellingGuide;
+struct DataModellingGuide;
 
 /// Runs the example in the caching guide as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/guides/caching.md")]
-pub struct CachingGuide;
+struct CachingGuide;
 
 /// Runs the example in the guide to watches and change feeds as a doctest.
 #[cfg(doctest)]

@@ -3,11 +3,11 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use quorate::cluster::JoinState;
+use quorate::dynamo::cluster::JoinState;
+use quorate::dynamo::replica::Reserve;
 use quorate::kv::admin::NodeView as _;
 use quorate::node::{Builder, Config, Node, NodeConfig};
-use quorate::replica::Reserve;
-use quorate::storage::Durability;
+use quorate::platform::storage::Durability;
 use tempfile::TempDir;
 use tokio::time::sleep;
 

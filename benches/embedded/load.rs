@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use quorate::Node;
-use quorate::causality::{MergeRules, Object, Payload, Supersedes, Write, encode_object, write};
-use quorate::replica::{MergeCause, MergeRequest, Place};
-use quorate::types::{ActorId, ObjectId, Stamp, StoreId, Wall};
+use quorate::dynamo::replica::{MergeCause, MergeRequest, Place};
+use quorate::protocol::causality::{MergeRules, Object, Payload, Supersedes, Write, encode_object, write};
+use quorate::protocol::types::{ActorId, ObjectId, Stamp, StoreId, Wall};
 
 use crate::Result;
 
@@ -64,9 +64,9 @@ pub(crate) async fn load(
             let place = place.clone();
             let record = record.clone();
             let class = layout.class_of(settings);
-            let epoch = node.replica().epoch(place.partition);
+            let epoch = node.replica().gc().epoch(place.partition);
             let request = MergeRequest { place, record, rules, class, flush: false, cause: MergeCause::Repair, epoch };
-            let replica = node.replica().clone();
+            let replica = node.replica();
             merges.push(async move { replica.merge(request).await });
         }
         if merges.len() >= CONCURRENCY {

@@ -6,10 +6,10 @@
 
 use std::time::{Duration, Instant};
 
+use quorate::dynamo::repair::{Repaired, Scope};
 use quorate::kv::admin::{BucketAdmin as _, NodeView as _, Precondition};
 use quorate::node::{Node, NodeConfig};
-use quorate::repair::{Repaired, Scope};
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 use tokio::time::sleep;
 
 use crate::Result;

@@ -34,7 +34,7 @@ const CONNECTING: Duration = Duration::from_secs(1);
 const TARGETS: (f64, f64, Duration) = (2.0, 0.8, Duration::from_millis(100));
 
 pub(crate) async fn run(options: &Options, report: &Report) -> Result<()> {
-    quorate::http::connections_within_files(3 * CONNECTIONS.1);
+    quorate::server::http::connections_within_files(3 * CONNECTIONS.1);
     let short = if options.quick { 5 } else { 15 };
     let long = if options.quick { 15 } else { 60 };
     let mut cluster = ThreeNodes::start(options, Setup::default()).await?;

@@ -5,7 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use quorate::{BucketHandle, Bytes, ChangeCursor, ChangeOptions, Client, Level, NearCache};
+use quorate::changes::ChangeCursor;
+use quorate::{BucketHandle, Bytes, ChangeOptions, Client, Level, NearCache};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 

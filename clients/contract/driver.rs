@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate::env::{BoxFuture, Clock, Env};
-use quorate::types::{Mono, Wall};
-use quorate::{BucketHandle, Client, ClientConfig, Confirmation, HandleError, LockGuard, NearCache, Outcome};
+use quorate::options::ClientConfig;
+use quorate::platform::env::{BoxFuture, Clock, Env};
+use quorate::protocol::types::{Mono, Wall};
+use quorate::{BucketHandle, Client, Confirmation, HandleError, LockGuard, NearCache, Outcome};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 

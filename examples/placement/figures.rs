@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use quorate::ring::report::PlacementReport;
-use quorate::ring::{BucketSettings, DEFAULT_REPLICAS_MAX, Grid, Layout, LayoutError, Member, planner};
-use quorate::types::{NodeId, StoreId};
+use quorate::protocol::ring::report::PlacementReport;
+use quorate::protocol::ring::{BucketSettings, DEFAULT_REPLICAS_MAX, Grid, Layout, LayoutError, Member, planner};
+use quorate::protocol::types::{NodeId, StoreId};
 
 /// Cluster sizes to measure.
 pub(crate) const SIZES: [usize; 10] = [3, 4, 5, 7, 10, 16, 31, 100, 300, 1000];
@@ -135,7 +135,7 @@ fn report_rows(
     time: Duration,
 ) -> Vec<Row> {
     let report = PlacementReport::of(before, layout);
-    let row = |at: quorate::ring::report::PlacementStatsAtN| Row {
+    let row = |at: quorate::protocol::ring::report::PlacementStatsAtN| Row {
         shape,
         change,
         n: at.n,

@@ -2,8 +2,8 @@
 //! not panic on any input.
 
 use bytes::Bytes;
-use quorate::causality::{MAX_CONTEXT_LEN, TokenKeys, TokenKind, decode_object};
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::protocol::causality::{MAX_CONTEXT_LEN, TokenKeys, TokenKind, decode_object};
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 
 /// Checks that a context token without a valid signature is rejected.
 pub fn token(data: &[u8]) {

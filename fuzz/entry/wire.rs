@@ -4,13 +4,15 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use quorate::membership::{self, GossipView, ProcessRun};
-use quorate::transport::Hello;
-use quorate::transport::frame::{self, Assembler, FrameKind, HEADER_LEN, UNAUTHENTICATED_CAP};
-use quorate::transport::handshake::{Handshake, HandshakeStep, Role, Secrets, decode_hello, encode_hello};
-use quorate::transport::messages::gossip::{Gossip, GossipReply, GossipReplyBody, GossipRequestBody};
-use quorate::transport::messages::{Reply, ReplyBody, Request, RequestBody};
-use quorate::types::{ClusterId, Incarnation, Mono, NodeId, StoreId};
+use quorate::platform::transport::Hello;
+use quorate::platform::transport::frame::{self, Assembler, FrameKind, HEADER_LEN, UNAUTHENTICATED_CAP};
+use quorate::platform::transport::handshake::{
+    Greeting, Handshake, HandshakeStep, Role, Secrets, decode_hello, encode_hello,
+};
+use quorate::platform::transport::messages::gossip::{Gossip, GossipReply, GossipReplyBody, GossipRequestBody};
+use quorate::platform::transport::messages::{Reply, ReplyBody, Request, RequestBody};
+use quorate::protocol::membership::{self, GossipView, ProcessRun};
+use quorate::protocol::types::{ClusterId, Incarnation, Mono, NodeId, StoreId};
 
 /// Decodes and reassembles frames, and checks that the output is no larger than the input.
 pub fn frame(data: &[u8]) {
@@ -34,7 +36,9 @@ pub fn frame(data: &[u8]) {
 pub fn handshake(data: &[u8]) {
     for role in [Role::Dialler, Role::Listener] {
         let secrets = Arc::new(Secrets::new(&[b"not in any corpus"]));
-        let Ok(mut handshake) = Handshake::new(role, Arc::new(hello(1)), secrets, [7; 32]) else { continue };
+        let Ok(mut handshake) = Handshake::new(role, Arc::new(hello(1)), secrets, [7; 32], &Greeting::default()) else {
+            continue;
+        };
         let mut buffer = BytesMut::from(data);
         while let Ok(Some(frame)) = frame::decode(&mut buffer, UNAUTHENTICATED_CAP) {
             match handshake.receive(frame.kind, &frame.body) {
@@ -45,8 +49,8 @@ pub fn handshake(data: &[u8]) {
         }
     }
     // A decodable hello must survive a round trip.
-    if let Ok((hello, nonce)) = decode_hello(&Bytes::copy_from_slice(data)) {
-        assert_eq!(decode_hello(&encode_hello(&hello, &nonce)), Ok((hello, nonce)));
+    if let Ok((hello, nonce, greeting)) = decode_hello(&Bytes::copy_from_slice(data)) {
+        assert_eq!(decode_hello(&encode_hello(&hello, &nonce, &greeting)), Ok((hello, nonce, greeting)));
     }
 }
 

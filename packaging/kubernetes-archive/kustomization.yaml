@@ -5,4 +5,4 @@ resources:
   - deployment.yaml
 images:
   - name: quorate
-    newTag: 0.8.0
+    newTag: 0.9.0

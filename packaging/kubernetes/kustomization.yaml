@@ -21,7 +21,7 @@ labels:
       app.kubernetes.io/name: quorate
 images:
   - name: quorate
-    newTag: 0.8.0
+    newTag: 0.9.0
 configMapGenerator:
   - name: quorate-config
     files:

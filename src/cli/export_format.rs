@@ -38,7 +38,7 @@ pub(crate) struct ExportedKey {
     pub(crate) bucket: ExportedBucket,
 }
 
-/// The `bucket` field of a line. It is the only place where release 0.5.0 ignores unknown fields.
+/// The `bucket` field of a line: the bucket's settings, and the mark of an export's first or last line.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct ExportedBucket {
     /// Every line has them, so that any of an export's keys can be imported alone.

@@ -9,7 +9,6 @@
 #[cfg(feature = "backup")]
 mod backup;
 mod commands;
-mod compat;
 pub mod config;
 mod daemon;
 mod export_format;

@@ -11,7 +11,7 @@ use super::inherit::Inherit;
 use super::retry::Failure;
 use super::{is_url_safe, proxy};
 use crate::kv::admin::MEMBER_HEADER;
-use crate::kv::wire::{self, Envelope, ProblemBody};
+use crate::kv::wire::{self, Envelope, ProblemDocument};
 use crate::kv::{
     ContextToken, Counted, Error, ErrorCode, ErrorReason, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions,
     RepairMode, SiblingView, Value, WriteAnswer, WriteOptions,
@@ -241,7 +241,7 @@ pub(super) async fn send(
     }
     match url.query() {
         Some("") => url.set_query(None),
-        // The URL library writes a space as `+`, which a range delete and releases before 0.8.0 refuse.
+        // The URL library writes a space as `+`, which a range delete refuses.
         Some(query) if query.contains('+') => url.set_query(Some(&query.replace('+', "%20"))),
         _ => {}
     }
@@ -313,7 +313,7 @@ fn error_chain(error: &dyn std::error::Error) -> String {
 
 /// Decodes an error response.
 fn decode_error(status: StatusCode, body: &[u8]) -> Error {
-    match serde_json::from_slice::<ProblemBody>(body) {
+    match serde_json::from_slice::<ProblemDocument>(body) {
         Ok(problem) => problem.error(),
         Err(_) => {
             // A proxy may have forwarded the request before timing out.

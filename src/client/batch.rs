@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use reqwest::Method;
-use serde::Serialize;
 
 use super::attempt::Request;
 use super::failover::RATE_BACKOFF;
@@ -16,19 +15,13 @@ use super::target::Route;
 use super::{Client, decode_json};
 use crate::kv::batch::{BatchItem, BatchKv, BatchResult, Operation, check_count, run_in_order};
 use crate::kv::wire::ENVELOPE_TYPE;
-use crate::kv::wire::batch::{ResultDocument, Results};
-use crate::kv::wire::batch_item::ItemDocument;
+use crate::kv::wire::batch::{BatchDocument, OperationDocument, ResultDocument, Results};
 use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, WriteRequest};
 use crate::platform::env::BoxFuture;
 use crate::protocol::types::ObjectId;
 
 /// Least time that an operation must have left to be sent again. With less, it could end with an unknown outcome.
 const MIN_TIME_LEFT: Duration = Duration::from_millis(100);
-
-#[derive(Serialize)]
-struct BatchBody {
-    ops: Vec<ItemDocument>,
-}
 
 /// The operations of a batch that go to one node.
 struct Part {
@@ -161,11 +154,11 @@ impl Client {
                     safe &= options.idempotency_key.is_some();
                 }
             }
-            let ItemDocument { mut document, extra, update } = ItemDocument::of(item)?;
+            let mut document = OperationDocument::of_item(item)?;
             document.r.take_if(|_| self.inherit.r);
             document.w.take_if(|_| self.inherit.w);
             document.sloppy.take_if(|_| self.inherit.sloppy);
-            ops.push(ItemDocument { document, extra, update });
+            ops.push(document);
         }
         let mut request = Request::new(Method::POST, ("/v1/batch".to_owned(), Vec::new()));
         request.header("accept", ENVELOPE_TYPE);
@@ -177,7 +170,7 @@ impl Client {
         if explain {
             request.param("explain", "1");
         }
-        let body = serde_json::to_vec(&BatchBody { ops })
+        let body = serde_json::to_vec(&BatchDocument { ops })
             .map_err(|error| Error::bad_parameter(format!("cannot encode the request as JSON: {error}")))?;
         request.json(body);
         Ok(Part { first, operations, request, safe })

@@ -3,11 +3,11 @@
 
 use reqwest::Method;
 
-use super::attempt::{Request, SuccessResponse};
+use super::attempt::Request;
 use super::target::Route;
 use super::{Client, decode_json};
 use crate::kv::wire;
-use crate::kv::wire::range::{FolderDocument, RangeKeyDocument, RangePageDocument};
+use crate::kv::wire::range::{FolderDocument, KeyDocument, PageDocument};
 use crate::kv::{Error, ErrorCode, ListOptions, ListRange, Outcome, RangePage};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::Bucket;
@@ -66,10 +66,9 @@ impl Client {
             request.param("cursor", cursor.0.clone());
         }
         request.trace(options.trace);
-        let answer = self.execute(Route::AnyNode, request, options.timeout, true, true).await;
-        let answer: SuccessResponse = answer.map_err(explain_older_node)?;
-        let RangePageDocument { keys, folders, cursor, gaps, layout, .. } = decode_json(&answer)?;
-        let keys: Option<Vec<_>> = keys.into_iter().map(RangeKeyDocument::decode).collect();
+        let answer = self.execute(Route::AnyNode, request, options.timeout, true, true).await?;
+        let PageDocument { keys, folders, cursor, gaps, layout, .. } = decode_json(&answer)?;
+        let keys: Option<Vec<_>> = keys.into_iter().map(KeyDocument::decode).collect();
         let folders: Option<Vec<_>> = folders.into_iter().flatten().map(FolderDocument::decode).collect();
         let malformed = || Error::new(ErrorCode::Internal, Outcome::Unknown, "the response has a malformed key entry");
         Ok(RangePage {
@@ -80,12 +79,4 @@ impl Client {
             layout,
         })
     }
-}
-
-/// Rewords the error with which a release before 0.8.0 rejects a delimiter. It has no reason to match on.
-fn explain_older_node(mut error: Error) -> Error {
-    if error.detail.starts_with("unknown parameter \"delimiter_b64\"") {
-        "a listing with a delimiter needs release 0.8.0 or later; upgrade the node".clone_into(&mut error.detail);
-    }
-    error
 }

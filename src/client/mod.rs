@@ -47,7 +47,6 @@ mod batch;
 mod buckets;
 pub(crate) mod builder;
 mod cache;
-mod compat;
 #[cfg(feature = "cli")]
 mod degraded;
 mod elements;
@@ -205,6 +204,7 @@ fn parse_endpoints(texts: &[String]) -> Result<Vec<Url>, ClientError> {
 
 impl Client {
     /// Creates a client without connecting. `env` supplies the clock, and randomness for idempotency keys and backoff.
+    #[doc(hidden)]
     pub fn new(config: ClientConfig, env: Env) -> Result<Self, ClientError> {
         let http = builder::http_builder(&config);
         Self::with_http(config, env, http, None)

@@ -94,7 +94,7 @@ impl Target<'_> {
     pub(super) async fn until_frozen(&self, client: &Inner, request: &Request) {
         let (liveness, destination) = match self {
             Self::Member(member) => (&member.liveness, Destination::anonymous(&member.url)),
-            // Any response will do, but an older release would log a request without a token as denied.
+            // Any response will do, but a proxy at the endpoint may log a request without a token as denied.
             Self::Endpoint(index) => (&client.liveness[*index], client.destination(self.url(client))),
             Self::Admin(_) => return std::future::pending().await,
         };

@@ -5,5 +5,5 @@
 
 pub(crate) mod atomic;
 pub(crate) mod btree;
-pub(crate) mod redis;
+pub mod redis;
 pub(crate) mod transactions;

@@ -13,14 +13,9 @@
 //! A `coordinator` sends a client's request through `peers` to each owner, whose `service` answers from its `replica`.
 //! `cluster` gossips membership and changes layouts, and `repair` hands off hints, runs anti-entropy and moves partitions.
 
-#[doc(hidden)]
 pub mod cluster;
-#[doc(hidden)]
 pub mod coordinator;
-#[doc(hidden)]
 pub mod peers;
-#[doc(hidden)]
 pub mod repair;
-#[doc(hidden)]
 pub mod replica;
 pub(crate) mod service;

@@ -4,7 +4,7 @@
 //! after one with an unknown outcome the others fail without being sent. [`batch`] works on any [`Kv`], and `Client::batch`
 //! sends many operations in one HTTP request.
 //!
-//! A batch has at most [`MAX_BATCH_OPS`] operations. Four run at a time, since each may return a 4 MiB object. A node
+//! A batch has at most 100 operations. Four run at a time, since each may return a 4 MiB object. A node
 //! runs more of an HTTP batch while it has slots to spare and results are small, so that they share messages and commits.
 //! Once 8 MiB of values have been returned, further operations that return values are rejected and must be sent
 //! separately.
@@ -30,16 +30,10 @@ use crate::platform::env::{BoxFuture, Clock};
 use crate::platform::request::{RequestContext, Timeline};
 use crate::protocol::types::ObjectId;
 
-// Keeps the released path `kv::wire::batch` compiling.
-#[doc(hidden)]
-pub use super::wire::batch as wire;
-
-pub use crate::kv::compat::batch_aliases::*;
-
 /// Maximum number of operations in a batch.
-pub const MAX_BATCH_OPS: usize = 100;
+pub(crate) const MAX_BATCH_OPS: usize = 100;
 /// Maximum size of a batch request body, in bytes.
-pub const MAX_BATCH_BYTES: usize = 4 << 20;
+pub(crate) const MAX_BATCH_BYTES: usize = 4 << 20;
 /// Total size of returned values after which operations that would return more are rejected.
 const MAX_RETURNED_BYTES: usize = 8 << 20;
 
@@ -170,7 +164,7 @@ impl BatchResult {
 }
 
 /// Rejects a batch of more than [`MAX_BATCH_OPS`] operations.
-pub fn check_count(count: usize) -> Result<(), Error> {
+pub(crate) fn check_count(count: usize) -> Result<(), Error> {
     if count <= MAX_BATCH_OPS {
         return Ok(());
     }
@@ -182,7 +176,7 @@ pub fn check_count(count: usize) -> Result<(), Error> {
 /// Runs the operations on different objects concurrently, and returns their results in the same order.
 ///
 /// # Errors
-/// Fails without running anything if there are more than [`MAX_BATCH_OPS`] operations.
+/// Fails without running anything if there are more than 100 operations.
 pub async fn batch<K: Kv + ?Sized>(
     kv: &K,
     clock: &dyn Clock,

@@ -16,7 +16,7 @@ use super::{ETag, Error, ErrorCode, ErrorReason, MAX_PAGE_KEYS, MAX_PREFIX_BYTES
 use crate::protocol::types::{Bucket, Key, Trace, Wall};
 
 /// Longest time for which one request waits for a change.
-pub const MAX_CHANGES_WAIT: Duration = Duration::from_secs(300);
+pub(crate) const MAX_CHANGES_WAIT: Duration = Duration::from_secs(300);
 
 /// Opaque position in a change feed, bound to a bucket and prefix. It is URL-safe text and valid on any node.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize, JsonSchema)]
@@ -73,11 +73,11 @@ pub struct ChangeOptions {
     pub cursor: Option<ChangeCursor>,
     /// Key prefix to match. Empty matches all keys.
     pub prefix: Bytes,
-    /// Maximum changes per page, from 1 to [`MAX_PAGE_KEYS`].
+    /// Maximum changes per page, from 1 to 10,000.
     pub limit: usize,
     /// Whether to include the values of live siblings.
     pub values: bool,
-    /// Time to wait for a change if there is none, at most [`MAX_CHANGES_WAIT`].
+    /// Time to wait for a change if there is none, at most five minutes.
     pub wait: Duration,
     /// Time limit for reading the page, in addition to `wait`.
     pub timeout: Duration,

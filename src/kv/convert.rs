@@ -48,20 +48,20 @@ pub fn views(object: &Object, now: Wall) -> Vec<SiblingView> {
 
 /// Counts the siblings that have expired by `now`.
 #[must_use]
-pub fn expired(object: &Object, now: Wall) -> usize {
+pub(crate) fn expired(object: &Object, now: Wall) -> usize {
     let values = object.siblings().iter().filter(|sibling| !sibling.is_tombstone() && !sibling.was_never_live());
     values.filter(|sibling| !sibling.is_live(now)).count()
 }
 
 /// Returns the object's entity tag at `now`.
 #[must_use]
-pub fn etag_of(object: &Object, now: Wall) -> ETag {
+pub(crate) fn etag_of(object: &Object, now: Wall) -> ETag {
     ETag { digest: object.digest(), expired: expired(object, now) }
 }
 
 /// Builds the stored payload for a value, or a tombstone for `None`. The coordinator sets the expiry time.
 #[must_use]
-pub fn payload_of(value: Option<Value>, written_at: Wall) -> Payload {
+pub(crate) fn payload_of(value: Option<Value>, written_at: Wall) -> Payload {
     let tombstone = Payload { written_at, ..Payload::default() };
     match value {
         Some(Value { bytes, content_type, meta }) => Payload { value: Some(bytes), content_type, meta, ..tombstone },
@@ -70,7 +70,7 @@ pub fn payload_of(value: Option<Value>, written_at: Wall) -> Payload {
 }
 
 /// Validates a write's value size, metadata, idempotency key and TTL.
-pub fn check_write(value: Option<&Value>, options: &WriteOptions, max_value_bytes: u64) -> Result<(), Error> {
+pub(crate) fn check_write(value: Option<&Value>, options: &WriteOptions, max_value_bytes: u64) -> Result<(), Error> {
     if let Some(Value { bytes, meta, content_type }) = value {
         if crate::datatypes::redis::is_summary(content_type.as_deref()) {
             let detail = "the value only describes a large collection; copy its elements, as `quorate export` does";
@@ -132,7 +132,11 @@ fn check_ttl(ttl: Lifetime, deletes: bool) -> Result<(), Error> {
 
 /// Verifies that this cluster issued the context token for `id`, and returns its bucket generation and version vector.
 /// Applies the length limit for batches; the HTTP server enforces the lower limit for headers.
-pub fn open_context(keys: &TokenKeys, id: &ObjectId, token: &ContextToken) -> Result<(u64, VersionVector), Error> {
+pub(crate) fn open_context(
+    keys: &TokenKeys,
+    id: &ObjectId,
+    token: &ContextToken,
+) -> Result<(u64, VersionVector), Error> {
     keys.open(TokenKind::Context, id, &token.0, MAX_BATCH_CONTEXT_LEN).map_err(|error| {
         let code = match error {
             ContextError::TooLarge { .. } => ErrorCode::ContextTooLarge,
@@ -147,7 +151,7 @@ const MAX_COMBINED_FLOORS: usize = 8;
 
 /// Verifies that this cluster issued the session floor for `id`, and returns its bucket generation and version vector.
 /// For combined floors ([`FloorToken::and`]), joins those of the newest generation.
-pub fn open_floor(keys: &TokenKeys, id: &ObjectId, token: &FloorToken) -> Result<(u64, VersionVector), Error> {
+pub(crate) fn open_floor(keys: &TokenKeys, id: &ObjectId, token: &FloorToken) -> Result<(u64, VersionVector), Error> {
     let refused = |error: String| Error::refused(ErrorCode::BadFloor, format!("invalid floor token: {error}"));
     let mut all = (0, VersionVector::default());
     for (index, token) in token.0.split(',').enumerate() {
@@ -177,7 +181,7 @@ pub fn open_floor(keys: &TokenKeys, id: &ObjectId, token: &FloorToken) -> Result
 /// Hashes the idempotency key into a request ID and the write's content into a fingerprint. Together they distinguish a
 /// retry from reuse of the key for a different write.
 #[must_use]
-pub fn request_of(
+pub(crate) fn request_of(
     key: &[u8],
     id: &ObjectId,
     value: Option<&Value>,

@@ -1,4 +1,5 @@
-//! Changes some of a bucket's settings and keeps the others, by a read and a write with its ETag.
+//! Changes some of a bucket's settings and keeps the others, by a read and a write with its ETag. Of concurrent
+//! writes with one ETag at most one succeeds, and the others start again.
 //!
 //! A node that is cut off may have outdated settings. The node therefore first fetches them from a majority. If it cannot,
 //! its own decide, so that an application can start, and the result is unconfirmed.
@@ -10,17 +11,15 @@ use tracing::warn;
 
 use super::admin::{BucketDetails, Precondition};
 use super::defaults::CONFIGURE_TIMEOUT;
-use super::{Error, ErrorCode, Outcome};
+use super::{Error, ErrorCode};
 use crate::platform::env::Env;
+use crate::protocol::pacing::Backoff;
 use crate::protocol::types::{Bucket, json, parse};
 
-/// Shortest time from a write to the read that checks it. Before release 0.6.0, two concurrent writes through
-/// different nodes can both succeed, and only one remains.
-const CHECK_DELAY: Duration = Duration::from_millis(250);
+/// Pause before the next attempt, after another client's write has come first.
+const CONFLICT_BACKOFF: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_millis(500) };
 /// Longest time for which a node waits for a majority to confirm its settings. It delays an application's start.
 pub(crate) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
-/// After this many writes over the same settings, the node reports one in another spelling, or a client restores them.
-const MAX_FUTILE_WRITES: usize = 2;
 
 pub(crate) type Settings = Map<String, Value>;
 
@@ -31,7 +30,7 @@ pub(crate) type Settings = Map<String, Value>;
 pub enum Confirmation {
     /// A majority of the members had the settings during the call.
     Confirmed,
-    /// The node has the settings, but the majority may have changed them. The node is cut off, or older than release 0.8.0.
+    /// The node has the settings, but the majority may have changed them. The node is cut off.
     Unconfirmed,
 }
 
@@ -39,10 +38,7 @@ impl Confirmation {
     /// Logs an unconfirmed result, for the methods that cannot return it.
     pub(crate) fn log(self, bucket: &Bucket) {
         if self == Self::Unconfirmed {
-            warn!(
-                "the settings of bucket {bucket} are unconfirmed and may be outdated: the node reaches no majority, or is \
-                 older than 0.8.0"
-            );
+            warn!("the settings of bucket {bucket} are unconfirmed and may be outdated: the node reaches no majority");
         }
     }
 }
@@ -108,45 +104,33 @@ where
     Write: Future<Output = Result<(), Error>>,
 {
     let deadline = env.clock.now() + CONFIGURE_TIMEOUT;
-    let mut replaced = Vec::new();
-    let mut written_generation = None;
+    let mut conflicts = 0;
     loop {
-        let (before, confirmation) = if !replaced.is_empty() {
-            // A majority has accepted the write.
-            (read().await.map_err(|error| Error { outcome: Outcome::Unknown, ..error })?, Confirmation::Confirmed)
-        } else if let Ok(before) = read_confirmed().await {
-            (before, Confirmation::Confirmed)
-        } else {
-            (read().await?, Confirmation::Unconfirmed)
+        let (before, confirmation) = match read_confirmed().await {
+            Ok(before) => (before, Confirmation::Confirmed),
+            Err(_) => (read().await?, Confirmation::Unconfirmed),
         };
 
-        // Another client has deleted the bucket since the write, and a second write would undo that.
-        if !before.view.configured && written_generation.is_some_and(|written| written < before.view.generation) {
-            return Ok(confirmation);
-        }
         let own = before.own_settings();
         let mut wanted = merge(own.clone(), named)?;
         if before.only_listed_regions && wanted.get("only_listed_regions") == Some(&Value::Bool(true)) {
             // The node would ignore any other.
             wanted.insert("n".to_owned(), 0.into());
         }
-        let futile_writes = replaced.iter().filter(|earlier| **earlier == own).count();
-        if before.view.configured && holds(&own, &wanted) || futile_writes == MAX_FUTILE_WRITES {
+        if before.view.configured && holds(&own, &wanted) {
             return Ok(confirmation);
         }
 
         let guard = Precondition { absent: before.view.etag.is_none(), matches: before.view.etag };
-        let written = write(wanted.into(), guard).await;
-        match written {
-            _ if env.clock.now() >= deadline => return written.map(|()| Confirmation::Confirmed),
-            Ok(()) => {
-                replaced.push(own);
-                written_generation = Some(before.view.generation);
-            }
+        match write(wanted.into(), guard).await {
+            // A write succeeds only once a majority has stored it.
+            Ok(()) => return Ok(Confirmation::Confirmed),
+            Err(error) if env.clock.now() >= deadline => return Err(error),
             Err(error) if matches!(error.code, ErrorCode::PreconditionFailed | ErrorCode::Undecided) => {}
             Err(error) => return Err(error),
         }
-        env.clock.sleep(CHECK_DELAY + Duration::from_millis(env.entropy.u64() % 250)).await;
+        env.clock.sleep(env.backoff(CONFLICT_BACKOFF, conflicts)).await;
+        conflicts += 1;
     }
 }
 

@@ -6,7 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{ContextToken, Outcome};
+use super::error_codec::ErrorJson;
+use super::{ContextToken, ErrorReason, Outcome};
 use crate::protocol::quorum::Explain;
 
 /// Kind of error. Its `snake_case` name is the `code` field of an HTTP error body.
@@ -176,40 +177,46 @@ pub struct ReplicaReport {
     pub state: String,
 }
 
-/// A failed operation.
+/// A cause that only nodes act on. Clients never see it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum InternalCause {
+    /// The write was stored, and the creation of its bucket then hid it.
+    HiddenWrite,
+}
+
+/// A failed operation. Create one with [`Error::new`], and then set its other fields.
 #[derive(Clone, PartialEq, Debug, Error, Serialize, Deserialize)]
 #[error("{detail}")]
+#[serde(from = "ErrorJson", into = "ErrorJson")]
+#[non_exhaustive]
 pub struct Error {
     /// Kind of error.
     pub code: ErrorCode,
+    /// The specific cause, if the error has one beyond its code.
+    pub reason: Option<ErrorReason>,
     /// Whether the operation was applied despite the error.
     pub outcome: Outcome,
     /// Human-readable cause and remedy.
     pub detail: String,
     /// Number of replicas the quorum required, for quorum errors.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub required: Option<u32>,
     /// Replicas that answered.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered: Option<u32>,
     /// Total number of replicas.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub n: Option<u32>,
     /// Layout version used for the quorum.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layout: Option<u64>,
-    /// Per-replica results. An entry with an empty node name is not a replica; it holds [`Error::reason`].
-    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    /// Per-replica results.
     pub replicas: Box<[ReplicaReport]>,
     /// Minimum delay before retrying.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after: Option<Duration>,
     /// Context for resolving siblings, if the error response includes them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub context: Option<Box<ContextToken>>,
     /// Per-replica trace of a slow request, logged by the node that received it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub explain: Option<Box<Explain>>,
+    /// See [`Error::failed_condition`]. A wider type would enlarge every `Result` of the API.
+    pub(crate) failed_condition: Option<u16>,
+    pub(crate) internal_cause: Option<InternalCause>,
 }
 
 impl Error {
@@ -224,6 +231,7 @@ impl Error {
     pub fn new(code: ErrorCode, outcome: Outcome, detail: impl Into<String>) -> Self {
         Self {
             code,
+            reason: None,
             outcome,
             detail: detail.into(),
             required: None,
@@ -234,6 +242,8 @@ impl Error {
             retry_after: None,
             context: None,
             explain: None,
+            failed_condition: None,
+            internal_cause: None,
         }
     }
 

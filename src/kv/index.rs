@@ -8,9 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Error, ErrorCode, IndexQuery, KeyView, Kv, ListCursor, ListOptions, ListRange, RangeKey};
 use crate::platform::env::BoxFuture;
-use crate::protocol::index::{
-    IndexError, IndexScope, IndexSpec, IndexVersion, MAX_ENTRY_BYTES, QueryBounds, Row, check_name,
-};
+use crate::protocol::index::{IndexError, IndexScope, IndexSpec, MAX_ENTRY_BYTES, QueryBounds, Row, check_name};
 use crate::protocol::ring::Index;
 use crate::protocol::types::Bucket;
 
@@ -50,12 +48,8 @@ pub struct IndexStatus {
     pub members: Vec<IndexProgress>,
     /// The version of the index's rules. It is 1 if a member ran release 0.6.0 at its creation, and otherwise 2. In version
     /// 1, only the first field may be an array.
-    #[serde(default = "first_version")]
+    #[schemars(extend("default" = 1))]
     pub version: u32,
-}
-
-const fn first_version() -> u32 {
-    IndexVersion::V1 as u32
 }
 
 /// The progress of an index on one member.

@@ -19,11 +19,11 @@ use crate::protocol::quorum::Level;
 use crate::protocol::types::{Bucket, Key, Trace};
 
 /// Maximum number of keys per page.
-pub const MAX_PAGE_KEYS: usize = 10_000;
+pub(crate) const MAX_PAGE_KEYS: usize = 10_000;
 /// Size of keys and values, in bytes, at which a page is considered full.
-pub const LIST_BYTES: usize = 4 << 20;
+pub(crate) const LIST_BYTES: usize = 4 << 20;
 /// Maximum prefix length in bytes, equal to the maximum key length.
-pub const MAX_PREFIX_BYTES: usize = 1024;
+pub(crate) const MAX_PREFIX_BYTES: usize = 1024;
 /// Cursor format version.
 const VERSION: u8 = 1;
 const CHECKSUM_LEN: usize = 8;
@@ -33,7 +33,7 @@ const CHECKSUM_LEN: usize = 8;
 pub struct ListOptions {
     /// Key prefix to match. Empty matches all keys.
     pub prefix: Bytes,
-    /// Maximum keys per page, from 1 to [`MAX_PAGE_KEYS`]. A page can be short or empty and still have a cursor.
+    /// Maximum keys per page, from 1 to 10,000. A page can be short or empty and still have a cursor.
     pub limit: usize,
     /// Cursor from the previous page, or `None` to start at the first key.
     pub cursor: Option<ListCursor>,
@@ -168,14 +168,14 @@ pub struct KeyGap {
 
 /// Gaps accumulated over several pages, with each partition listed once.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct GapsSeen {
+pub(crate) struct GapsSeen {
     gaps: Vec<KeyGap>,
     partitions: BTreeSet<u32>,
 }
 
 impl GapsSeen {
     /// Adds the gaps of one page.
-    pub fn add(&mut self, gaps: &[KeyGap]) {
+    pub(crate) fn add(&mut self, gaps: &[KeyGap]) {
         for gap in gaps {
             let partitions: Vec<u32> =
                 gap.partitions.iter().copied().filter(|partition| self.partitions.insert(*partition)).collect();
@@ -187,13 +187,13 @@ impl GapsSeen {
 
     /// Returns the number of distinct missing partitions.
     #[must_use]
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.partitions.len()
     }
 
     /// Returns the accumulated gaps.
     #[must_use]
-    pub fn gaps(&self) -> &[KeyGap] {
+    pub(crate) fn gaps(&self) -> &[KeyGap] {
         &self.gaps
     }
 }
@@ -214,9 +214,9 @@ pub struct KeyPage {
 /// Asynchronous iterator over the pages of a key listing.
 ///
 /// ```
-/// # use quorate::kv::mock::MockKv;
-/// # use quorate::kv::{Kv, ListOptions, Pages, WriteOptions};
-/// # use quorate::types::{Bucket, Key, ObjectId};
+/// # use quorate::listing::{ListOptions, Pages};
+/// # use quorate::options::WriteOptions;
+/// # use quorate::{Bucket, Key, Kv, MockKv, ObjectId};
 /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
 /// # let kv = MockKv::default();
 /// # let bucket = Bucket::new("carts").unwrap();

@@ -47,8 +47,6 @@ mod transaction;
 
 pub use layouts::{MockDecision, MockLayouts, member};
 
-pub use crate::kv::compat::mock_aliases::*;
-
 /// Simulated replication factor.
 const N: u8 = 3;
 /// Actor ID used for all writes.
@@ -167,6 +165,7 @@ impl MockKv {
 
     /// Returns the stored object, or an empty one if the key is absent.
     #[must_use]
+    #[doc(hidden)]
     pub fn object(&self, id: &ObjectId) -> Object {
         self.state().objects.get(id).cloned().unwrap_or_default()
     }
@@ -195,6 +194,7 @@ impl MockKv {
     }
 
     /// Merges a state into an object, as repair would.
+    #[doc(hidden)]
     pub fn merge(&self, id: ObjectId, other: &Object) {
         let mut state = self.state();
         let rules = state.buckets.merge_rules(&id.bucket);

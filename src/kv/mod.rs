@@ -29,13 +29,13 @@ pub mod cache;
 mod changes;
 #[cfg(feature = "redis")]
 pub(crate) mod clients;
-mod compat;
 pub(crate) mod context_read;
 mod convert;
 pub(crate) mod defaults;
 mod elements;
 pub(crate) mod ensure;
 mod error;
+mod error_codec;
 pub(crate) mod expiry;
 pub(crate) mod folders;
 mod forward;
@@ -70,24 +70,25 @@ pub use crate::protocol::index::{IndexScope, IndexSpec};
 pub use crate::protocol::quorum::{Counted, Repair as RepairMode};
 pub use crate::protocol::types::{IndexQuery, ListRange};
 pub use bucket_options::BucketOptions;
-pub(crate) use changes::Coverage;
-pub use changes::{Change, ChangeCursor, ChangeOptions, ChangePage, MAX_CHANGES_WAIT};
-pub use compat::*;
-pub(crate) use convert::{check_expiry, requested_lifetime};
-pub use convert::{check_write, etag_of, expired, open_context, open_floor, payload_of, request_of, views};
+pub use changes::{Change, ChangeCursor, ChangeOptions, ChangePage};
+pub(crate) use changes::{Coverage, MAX_CHANGES_WAIT};
+pub use convert::views;
+pub(crate) use convert::{
+    check_expiry, check_write, etag_of, expired, open_context, open_floor, payload_of, request_of, requested_lifetime,
+};
 pub use defaults::BucketDefaults;
 pub use elements::ElementPage;
 pub use ensure::Confirmation;
+pub(crate) use error::InternalCause;
 pub use error::{Error, ErrorCode, ReplicaReport};
 pub(crate) use forward::{forward, lists_through_range, writes_through_submit};
 pub use handle::{BoxError, BucketHandle, Codec, Counter, HandleError, Json, LockGuard, Map, Set, Transaction};
 pub use handle::{KeyEntry, Scan, ScanEntry, ScanPage};
 pub use index::{BuildState, IndexKv, IndexProgress, IndexStatus};
-pub(crate) use lifetime::millis;
-pub use lifetime::{LONGEST_TTL, Lifetime, LifetimeError};
-pub use list::{
-    GapsSeen, KeyGap, KeyPage, KeyView, LIST_BYTES, ListCursor, ListOptions, MAX_PAGE_KEYS, MAX_PREFIX_BYTES, Pages,
-};
+pub use lifetime::{LONGEST_TTL, Lifetime};
+pub(crate) use lifetime::{LifetimeError, millis};
+pub(crate) use list::{GapsSeen, LIST_BYTES, MAX_PAGE_KEYS, MAX_PREFIX_BYTES};
+pub use list::{KeyGap, KeyPage, KeyView, ListCursor, ListOptions, Pages};
 pub use near_cache::{NearCache, NearCacheStats};
 pub(crate) use range::{FEW_KEYS, SMALL_PAGE_BYTES};
 pub use range::{RangeKey, RangePage};
@@ -353,6 +354,7 @@ pub trait Kv: Send + Sync {
     }
 
     /// Returns the operations specific to cache buckets, if supported.
+    #[doc(hidden)]
     fn as_cache(&self) -> Option<&dyn cache::CacheKv> {
         None
     }

@@ -1,21 +1,11 @@
-//! Typed causes that refine an [`ErrorCode`].
-//!
-//! [`Error`] and [`ErrorCode`] are released types that cannot gain a field or a variant. An error therefore keeps its
-//! reason in [`Error::replicas`], as a report that names no node, where it survives clones, rewording and peer messages.
-//! Only this module knows that. Over HTTP the reason is the `reason` field of the error body.
+//! Typed causes that refine an [`ErrorCode`]. Over HTTP, the reason is the `reason` field of the error body.
 
 use schemars::JsonSchema;
 use serde::de::IntoDeserializer;
 use serde::de::value::{Error as NameError, StrDeserializer};
 use serde::{Deserialize, Serialize};
 
-use super::{Error, ErrorCode, Outcome, ReplicaReport};
-
-/// Start of the message of an origin failure. Release 0.2.0 identifies them by it.
-const ORIGIN_FAILURE_PREFIX: &str = "cannot load from the origin: ";
-
-/// Start of the entry that holds the position of a failed condition, in an error without a reason.
-const CONDITION_PREFIX: &str = "condition ";
+use super::{Error, ErrorCode, Outcome};
 
 /// The specific cause of an error, for callers that must tell apart errors with the same code.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize, JsonSchema)]
@@ -54,7 +44,7 @@ pub enum ErrorReason {
     DiskStalled,
     /// The transaction exceeds a limit on its keys or bytes.
     TransactionTooLarge,
-    /// Some member runs a release without transactions, or has not reported its release.
+    /// The node runs release 0.8.0, and does not know the release of every member yet.
     TransactionsUnavailable,
     /// The request's token or bucket is over its `max_rate` (429). Retry after [`Error::retry_after`].
     RateLimited,
@@ -78,7 +68,7 @@ pub enum ErrorReason {
 }
 
 impl ErrorReason {
-    /// Parses a `snake_case` name. Returns `None` for a reason from a newer release.
+    /// Parses a `snake_case` name. Returns `None` for a reason that this release does not know.
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let name: StrDeserializer<'_, NameError> = name.into_deserializer();
         Self::deserialize(name).ok()
@@ -87,79 +77,29 @@ impl ErrorReason {
     pub(crate) fn name(self) -> String {
         serde_json::to_value(self).ok().and_then(|name| name.as_str().map(str::to_owned)).unwrap_or_default()
     }
-
-    /// Recognises the messages of releases 0.1.0 and 0.2.0, which send no reason.
-    fn of_older_node(error: &Error) -> Option<Self> {
-        match error.code {
-            ErrorCode::Unexpected if error.detail.starts_with(ORIGIN_FAILURE_PREFIX) => Some(Self::OriginFailed),
-            ErrorCode::LayoutRefused if error.detail.contains("accepting data loss") => Some(Self::DataLossNotAccepted),
-            ErrorCode::LayoutRefused if error.detail.contains("force goes on") => Some(Self::ForceRequired),
-            _ => None,
-        }
-    }
-}
-
-/// The part of an error for which [`Error`] has no field.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Cause {
-    Reason(ErrorReason),
-    /// The position of the condition that made a transaction fail.
-    FailedCondition(usize),
-}
-
-impl Cause {
-    fn is_in(entry: &ReplicaReport) -> bool {
-        entry.node.is_empty()
-    }
-
-    /// Returns `None` if the error has no cause, or one from a newer release.
-    fn of(error: &Error) -> Option<Self> {
-        let Some(entry) = error.replicas.iter().find(|entry| Self::is_in(entry)) else {
-            return ErrorReason::of_older_node(error).map(Self::Reason);
-        };
-        match entry.state.strip_prefix(CONDITION_PREFIX) {
-            Some(position) => position.parse().ok().map(Self::FailedCondition),
-            None => ErrorReason::parse(&entry.state).map(Self::Reason),
-        }
-    }
-
-    fn into_entry(self) -> ReplicaReport {
-        let state = match self {
-            Self::Reason(reason) => reason.name(),
-            Self::FailedCondition(position) => format!("{CONDITION_PREFIX}{position}"),
-        };
-        ReplicaReport { node: String::new(), state }
-    }
-}
-
-/// Returns the entries of [`Error::replicas`] that are the results of replicas.
-pub(super) fn replica_results(entries: Box<[ReplicaReport]>) -> impl Iterator<Item = ReplicaReport> {
-    entries.into_iter().filter(|entry| !Cause::is_in(entry))
 }
 
 impl Error {
     /// Returns the specific cause, if the error has one beyond its code.
     #[must_use]
     pub fn reason(&self) -> Option<ErrorReason> {
-        if let Cause::Reason(reason) = Cause::of(self)? { Some(reason) } else { None }
+        self.reason
     }
 
     /// Sets the specific cause.
     #[must_use]
     pub fn with_reason(self, reason: ErrorReason) -> Self {
-        let entry = Cause::Reason(reason).into_entry();
-        Self { replicas: replica_results(self.replicas).chain([entry]).collect(), ..self }
+        Self { reason: Some(reason), ..self }
     }
 
     /// Returns the position of the condition that made a transaction fail.
     #[must_use]
     pub fn failed_condition(&self) -> Option<usize> {
-        if let Cause::FailedCondition(position) = Cause::of(self)? { Some(position) } else { None }
+        self.failed_condition.map(usize::from)
     }
 
     pub(crate) fn with_failed_condition(self, position: Option<usize>) -> Self {
-        let entry = position.map(|position| Cause::FailedCondition(position).into_entry());
-        Self { replicas: self.replicas.into_iter().chain(entry).collect(), ..self }
+        Self { failed_condition: position.and_then(|position| position.try_into().ok()), ..self }
     }
 
     /// Returns whether a `max_rate` has refused the request, and no attempt has applied it.
@@ -168,7 +108,7 @@ impl Error {
     }
 
     pub(crate) fn origin_failure(cause: impl std::fmt::Display) -> Self {
-        Self::refused(ErrorCode::Unexpected, format!("{ORIGIN_FAILURE_PREFIX}{cause}"))
+        Self::refused(ErrorCode::Unexpected, format!("cannot load from the origin: {cause}"))
             .with_reason(ErrorReason::OriginFailed)
     }
 
@@ -184,47 +124,30 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kv::wire::{ProblemBody, ProblemDocument};
+    use crate::kv::wire::ProblemDocument;
 
     fn decode(body: serde_json::Value) -> Error {
-        serde_json::from_value::<ProblemBody>(body).unwrap().error()
+        serde_json::from_value::<ProblemDocument>(body).unwrap().error()
     }
 
     #[test]
-    fn reason_survives_rewording_peer_messages_and_http() {
-        let error = Error::refused(ErrorCode::LayoutRefused, "").with_reason(ErrorReason::DataLossNotAccepted);
-        let error = Error { detail: "force goes on".into(), ..error };
-        let from_peer: Error = serde_json::from_str(&serde_json::to_string(&error).unwrap()).unwrap();
-        assert_eq!(from_peer.reason(), Some(ErrorReason::DataLossNotAccepted));
-
-        let mut body = json!(ProblemDocument::of(error.clone(), 409, "", None));
-        assert_eq!(body.get("replicas"), None);
-        body["reason"] = json!(error.reason());
-        assert_eq!(decode(body), error);
-    }
-
-    #[test]
-    fn causes_keep_their_released_entries() {
-        let result = ReplicaReport { node: "n1".into(), state: "ok".into() };
-        for (cause, state) in
-            [(Cause::Reason(ErrorReason::DiskStalled), "disk_stalled"), (Cause::FailedCondition(2), "condition 2")]
+    fn reason_and_failed_condition_survive_http() {
+        let refused = Error::refused(ErrorCode::LayoutRefused, "no").with_reason(ErrorReason::DataLossNotAccepted);
+        let failed = Error::refused(ErrorCode::PreconditionFailed, "no").with_failed_condition(Some(2));
+        for (error, field, value) in
+            [(refused, "reason", json!("data_loss_not_accepted")), (failed, "condition", json!(2))]
         {
-            let entry = cause.into_entry();
-            assert_eq!(entry, ReplicaReport { node: String::new(), state: state.into() });
-            let error = Error { replicas: [result.clone(), entry].into(), ..Error::refused(ErrorCode::Unexpected, "") };
-            assert_eq!(Cause::of(&error), Some(cause));
-            assert!(replica_results(error.replicas).eq([result.clone()]));
+            let body = json!(ProblemDocument::of(error.clone(), 409, "", None));
+            assert_eq!((&body[field], body.get("replicas")), (&value, None));
+            assert_eq!(decode(body), error);
         }
     }
 
     #[test]
-    fn errors_of_older_and_newer_nodes_are_understood() {
-        let body = |detail| json!(ProblemDocument::of(Error::refused(ErrorCode::LayoutRefused, detail), 409, "", None));
-        assert_eq!(decode(body("a commit with force goes on")).reason(), Some(ErrorReason::ForceRequired));
-        let mut newer = body("no");
-        newer["reason"] = json!("not_invented_yet");
-        assert_eq!(decode(newer), Error::refused(ErrorCode::LayoutRefused, "no"));
-        assert!(Error::refused(ErrorCode::Unexpected, "cannot load from the origin: 500").is_origin_failure());
-        assert_eq!(Error::bad_parameter("key \"force goes on\"").reason(), None);
+    fn unknown_reason_is_ignored() {
+        let error = Error::refused(ErrorCode::LayoutRefused, "a commit with force goes on");
+        let mut body = json!(ProblemDocument::of(error.clone(), 409, "", None));
+        body["reason"] = json!("not_invented_yet");
+        assert_eq!(decode(body), error);
     }
 }

@@ -1,7 +1,7 @@
 //! The extensible form of a write.
 //!
-//! [`WriteOptions`] cannot gain fields, so a new option is a field of [`WriteRequest`]. Wrappers pass the request on
-//! whole, and need no change for it.
+//! Programs build [`WriteOptions`] as a struct literal, and reuse it for many writes. [`WriteRequest`] adds what belongs to
+//! one write, and takes every new option: wrappers pass it on whole, and need no change.
 
 use std::time::Duration;
 

@@ -16,10 +16,8 @@
 //! whose reads may then return older data. [`Session::evictions`] counts evictions.
 //!
 //! ```
-//! use quorate::kv::mock::MockKv;
-//! use quorate::kv::{Kv, ReadOptions, Session, WriteOptions};
-//! use quorate::quorum::Level;
-//! use quorate::types::{Bucket, Key, ObjectId};
+//! use quorate::options::{ReadOptions, WriteOptions};
+//! use quorate::{Bucket, Key, Kv, Level, MockKv, ObjectId, Session};
 //!
 //! # tokio::runtime::Builder::new_current_thread().build()?.block_on(async {
 //! let cart = ObjectId::new(Bucket::new("carts")?, Key::new("ada")?);
@@ -125,6 +123,7 @@ impl<K> Session<K> {
 
     /// Uses `clock` instead of the system clock.
     #[must_use]
+    #[doc(hidden)]
     pub fn with_clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = clock;
         self

@@ -170,8 +170,8 @@ impl KeyReader {
         let Some(until) = self.until else { return get().await.map(Some) };
         if let Some(watch) = self.kv.as_watch() {
             match watch.wait(self.id.clone(), until, WAIT, self.options.clone()).await {
-                // An older release does not know the parameter. Any other cause fails the plain read too.
-                Err(error) if matches!(error.code, ErrorCode::BadParameter | ErrorCode::NotYet) => {}
+                // The server's `Kv` has no watches.
+                Err(error) if error.code == ErrorCode::NotYet => {}
                 result => return result,
             }
         }

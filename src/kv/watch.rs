@@ -45,7 +45,7 @@ pub struct Invalidations {
 /// The notifications of a node or client, from [`Kv::as_watch`](super::Kv::as_watch).
 pub trait WatchKv: Send + Sync {
     /// Reads a key as soon as it is in the state `until`. Returns `None` if that takes longer than `wait`, which is at
-    /// most [`MAX_CHANGES_WAIT`]. A state that lasts only briefly may be missed. A client that fails over
+    /// most five minutes. A state that lasts only briefly may be missed. A client that fails over
     /// starts the wait again.
     fn wait(
         &self,

@@ -1,7 +1,7 @@
 //! Finds the services behind a [`Node`]. In a fleet, a rejoin replaces them, and the old ones are freed.
 
 use std::ops::Deref;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
 
@@ -19,23 +19,11 @@ pub(super) struct Slot {
     pub(super) current: ArcSwap<NodeServices>,
     host: Host,
     config: Config,
-    lent: OnceLock<Box<Lent>>,
-}
-
-/// A list of the services into which [`Node::lend_services`] has given out references.
-struct Lent {
-    services: Arc<NodeServices>,
-    next: OnceLock<Box<Self>>,
 }
 
 impl Slot {
     pub(super) fn new(services: Arc<NodeServices>) -> Self {
-        Self {
-            host: services.host.clone(),
-            config: services.state.config.clone(),
-            current: services.into(),
-            lent: OnceLock::new(),
-        }
+        Self { host: services.host.clone(), config: services.state.config.clone(), current: services.into() }
     }
 }
 
@@ -81,24 +69,6 @@ impl Node {
         Self { inner: CurrentServices::Fixed(Arc::clone(&self.services())) }
     }
 
-    /// Returns the current services, and keeps them allocated while any handle exists. It is only for the released methods
-    /// that return references.
-    pub(super) fn lend_services(&self) -> &NodeServices {
-        let slot = match &self.inner {
-            CurrentServices::Fixed(services) => return services,
-            CurrentServices::Replaceable(slot) => slot,
-        };
-        let current = slot.current.load();
-        let mut link = &slot.lent;
-        loop {
-            let lent = link.get_or_init(|| Box::new(Lent { services: Arc::clone(&current), next: OnceLock::new() }));
-            if Arc::ptr_eq(&lent.services, &current) {
-                return &lent.services;
-            }
-            link = &lent.next;
-        }
-    }
-
     pub(super) fn host(&self) -> &Host {
         match &self.inner {
             CurrentServices::Fixed(services) => &services.host,
@@ -113,20 +83,5 @@ impl Node {
             CurrentServices::Fixed(services) => &services.state.config,
             CurrentServices::Replaceable(slot) => &slot.config,
         }
-    }
-}
-
-#[cfg(test)]
-#[cfg(feature = "sim")]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn reload_does_not_keep_the_services_past_a_rejoin() {
-        let node = Node::builder().ephemeral(true).peer_listen("127.0.0.1:0").start().await.unwrap();
-        node.wait_until_serving().await;
-        node.reloader().reload_tokens();
-        assert!(matches!(&node.inner, CurrentServices::Replaceable(slot) if slot.lent.get().is_none()));
-        node.shutdown().await.unwrap();
     }
 }

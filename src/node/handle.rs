@@ -14,7 +14,7 @@ use crate::dynamo::replica::Replica;
 use crate::kv::{BucketHandle, Error, HandleError};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
-use crate::platform::storage::{Storage, StorageError};
+use crate::platform::storage::Storage;
 use crate::platform::transport::Transport;
 use crate::protocol::causality::TokenKeys;
 
@@ -156,7 +156,7 @@ impl Node {
     }
 
     /// Calls [`Node::shutdown_within`] with 30 seconds.
-    pub async fn shutdown(&self) -> Result<(), StorageError> {
+    pub async fn shutdown(&self) -> Result<(), StopError> {
         self.shutdown_within(Duration::from_secs(30)).await
     }
 
@@ -164,14 +164,14 @@ impl Node {
     /// shutdown.
     ///
     /// A fleet's member also hands over its data and leaves. If that takes longer than `timeout`, it stops as if it had
-    /// crashed and returns an error.
-    pub async fn shutdown_within(&self, timeout: Duration) -> Result<(), StorageError> {
-        self.stop(timeout).await.map_err(StopError::into_storage_error)
+    /// crashed and returns [`StopError::HandOver`].
+    pub async fn shutdown_within(&self, timeout: Duration) -> Result<(), StopError> {
+        shutdown::stop(self, timeout).await
     }
 
-    /// Shuts down as [`Node::shutdown_within`] does, with an error that distinguishes a failed hand-over from a failed disk.
+    /// Shuts down as [`Node::shutdown_within`] does.
     pub async fn stop(&self, timeout: Duration) -> Result<(), StopError> {
-        shutdown::stop(self, timeout).await
+        self.shutdown_within(timeout).await
     }
 
     /// Simulates a crash: drops all work in flight and does not record a clean shutdown.
@@ -189,15 +189,15 @@ impl Node {
     /// Returns the partition transfer worker, or `None` before the node is a member.
     #[must_use]
     #[doc(hidden)]
-    pub fn transfers(&self) -> Option<&Transfers> {
-        self.lend_services().state.transfers()
+    pub fn transfers(&self) -> Option<Transfers> {
+        self.services().state.transfers().cloned()
     }
 
     /// Returns the worker that proposes automatic layout changes, or `None` before the node is a member.
     #[must_use]
     #[doc(hidden)]
-    pub fn auto_layout(&self) -> Option<&AutoLayout> {
-        self.lend_services().state.auto_layout()
+    pub fn auto_layout(&self) -> Option<AutoLayout> {
+        self.services().state.auto_layout().cloned()
     }
 
     /// Returns the token signing keys, or `None` before the node is in a cluster.
@@ -233,8 +233,8 @@ impl Node {
     /// Returns the node's metrics.
     #[must_use]
     #[doc(hidden)]
-    pub fn metrics(&self) -> &Arc<Metrics> {
-        &self.lend_services().state.metrics
+    pub fn metrics(&self) -> Arc<Metrics> {
+        Arc::clone(&self.services().state.metrics)
     }
 
     /// Returns the node's clock, random source and task spawner.
@@ -247,8 +247,8 @@ impl Node {
     /// Returns the local replica.
     #[must_use]
     #[doc(hidden)]
-    pub fn replica(&self) -> &Replica {
-        &self.lend_services().state.replica
+    pub fn replica(&self) -> Replica {
+        self.services().state.replica.clone()
     }
 
     /// Returns the node metadata received by gossip.
@@ -261,15 +261,15 @@ impl Node {
     /// Returns the layout manager. It has no layout until the node is in a cluster.
     #[must_use]
     #[doc(hidden)]
-    pub fn layouts(&self) -> &LayoutManager {
-        &self.lend_services().state.layout_manager
+    pub fn layouts(&self) -> LayoutManager {
+        self.services().state.layout_manager.clone()
     }
 
     /// Returns the hinted handoff worker, or `None` before the node is a member.
     #[must_use]
     #[doc(hidden)]
-    pub fn hints(&self) -> Option<&Hints> {
-        self.lend_services().state.workers.get().map(|workers| &workers.hints)
+    pub fn hints(&self) -> Option<Hints> {
+        self.services().state.workers.get().map(|workers| workers.hints.clone())
     }
 
     /// Returns the report of the current or last scrub, or `None` before the node is a member.
@@ -280,8 +280,8 @@ impl Node {
     }
 
     #[cfg(feature = "sim")]
-    pub(crate) fn peers(&self) -> &crate::dynamo::peers::Peers {
-        &self.lend_services().state.peers
+    pub(crate) fn peers(&self) -> crate::dynamo::peers::Peers {
+        self.services().state.peers.clone()
     }
 
     #[cfg(feature = "sim")]

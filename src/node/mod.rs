@@ -5,7 +5,6 @@
 
 mod admin;
 mod buckets;
-mod compat;
 mod current;
 mod events;
 mod handle;
@@ -16,7 +15,6 @@ mod offline;
 mod requests;
 mod state;
 #[cfg(all(feature = "unstable", feature = "redis"))]
-#[doc(hidden)]
 pub mod unstable;
 
 use std::sync::Arc;
@@ -29,8 +27,7 @@ pub use crate::protocol::pacing::{InvalidSampleRate, SampleRate};
 #[cfg(feature = "redis")]
 pub use crate::server::redis::RedisOptions;
 pub(crate) use admin::diagnostics;
-pub use admin::faults::FaultHost;
-pub use compat::*;
+pub(crate) use admin::faults::FaultHost;
 pub use events::NodeEvent;
 pub use lifecycle::builder::Builder;
 #[cfg(feature = "backup")]

@@ -201,30 +201,29 @@ impl NodeState {
         let read_only = self.replica.health().is_read_only();
         // All owners of a key may be leaving, and one must coordinate its writes.
         let draining = self.is_draining() && !self.is_leaving.get();
-        let writes_blocked = self.replica.identity().write_block_reason().is_some();
+        let blocks_writes = self.replica.identity().write_block_reason().is_some();
         let seedless = self.may_bootstrap_alone();
         let deletes_only = self.replica.health().disk_space().is_below_reserve();
-        let in_doubt = !self.replica.health().unsynced().is_empty();
+        let needs_recovery = !self.replica.health().unsynced().is_empty();
         let pauses = self.worker_registry.all().iter().any(repair::Worker::is_paused);
         let hints_full = self.replica.hints().is_full();
-        let silent = self.layout_manager.is_voting_suspended();
+        let cannot_vote = self.layout_manager.is_voting_suspended();
         let busy = self.busy.load(Ordering::Acquire);
-        // `owes` (pending hints) is filled in separately for each peer.
-        let owes = false;
         let catching_up = self.peers.has_incoming_hints();
 
         let flags = PeerFlags {
-            mints_not: writes_blocked,
+            blocks_writes,
             read_only,
             draining,
             seedless,
             deletes_only,
-            in_doubt,
+            needs_recovery,
             pauses,
-            silent,
+            cannot_vote,
             busy,
             hints_full,
-            owes,
+            // Each heartbeat sets this for its recipient.
+            has_hints_for_recipient: false,
             catching_up,
         };
         self.peers.set_flags(flags);

@@ -1,4 +1,4 @@
-//! Access for Quorate's own tests, outside the compatibility promise.
+//! Access for Quorate's own tests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,7 @@ impl RedisPort {
 #[must_use]
 pub fn redis_port(node: &Node, options: &RedisOptions) -> RedisPort {
     let env = node.env();
-    let metrics = node.metrics();
+    let metrics = &node.metrics();
     let responses = ResponseBudget::new(DEFAULT_LIMIT, env.clone(), Arc::clone(metrics));
     let limits = RequestLimits::default().into();
     let server = Server::start(

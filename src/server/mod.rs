@@ -2,7 +2,6 @@
 //!
 //! They reach the node only through the traits of `kv`.
 
-#[doc(hidden)]
 pub mod http;
 pub(crate) mod listener;
 #[cfg(feature = "redis")]

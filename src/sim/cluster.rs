@@ -28,17 +28,15 @@ use crate::dynamo::replica::{self, Audit};
 use crate::kv::admin::NodeView as _;
 use crate::kv::cache::CacheKv;
 use crate::kv::{ContextToken, FloorToken, Kv, WatchKv, forward};
-use crate::node::{Builder, ClusterConfig, Config, Node, NodeConfig, NodeOptions, StartError};
+use crate::node::{Builder, ClusterConfig, Config, Node, NodeConfig, NodeOptions, StartError, StopError};
 use crate::platform::env::{Blocking, BoxFuture, Buggify, Clock, Entropy, Env, Tasks};
 use crate::platform::storage::memory::DiskImage;
-use crate::platform::storage::{Durability, Keyspace, Storage, StorageError};
+use crate::platform::storage::{Durability, Keyspace, Storage};
 use crate::platform::transport::Transport;
 use crate::protocol::causality::{MAX_CONTEXT_LEN, TokenKeys, TokenKind, VersionVector};
 use crate::protocol::ring::Grid;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Incarnation, ObjectId, whole_micros};
-
-pub use crate::sim::compat::cluster_aliases::*;
 
 /// Secret shared by all simulated clusters. [`TokenDecoder`] uses it to decode tokens.
 pub const SECRET: &[u8] = b"the secret of simulated clusters";
@@ -504,7 +502,7 @@ impl Cluster {
         let process = slot.process.take();
         if let Some(process) = &process {
             process.env.tasks.cancel();
-            slot.crashed.push(process.node.peers().clone());
+            slot.crashed.push(process.node.peers());
             self.record_process_exit(&process.node, &mut slot.incarnation);
         }
         let at = slot.address.clone();
@@ -519,7 +517,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns the node's shutdown error.
-    pub async fn stop(&self, machine: usize) -> Result<(), StorageError> {
+    pub async fn stop(&self, machine: usize) -> Result<(), StopError> {
         let Some(process) = self.inner.machines.lock()[machine].process.take() else { return Ok(()) };
         self.inner.tally.lock().stops += 1;
         let seconds = if self.inner.fleet.lock().is_some() { 30 } else { 5 };
@@ -534,7 +532,7 @@ impl Cluster {
 
     fn record_process_exit(&self, node: &Node, incarnation: &mut Option<Incarnation>) {
         let mut tally = self.inner.tally.lock();
-        tally.add_process(node.metrics());
+        tally.add_process(&node.metrics());
         let now = node.replica().identity().incarnation();
         if incarnation.is_some_and(|before| before != now) {
             tally.incarnations += 1;
@@ -694,7 +692,7 @@ impl Cluster {
         let mut tally = self.inner.tally.lock().clone();
         tally.forced = self.inner.forced.lock().clone();
         for process in self.inner.machines.lock().iter().filter_map(|machine| machine.process.as_ref()) {
-            tally.add_process(process.node.metrics());
+            tally.add_process(&process.node.metrics());
         }
         tally
     }

@@ -11,7 +11,7 @@
 //! [`lost`]. Session runs use R = W = 1, and [`session`] checks their floors.
 //!
 //! A rolled-back replica counts towards quorums until a peer proves the rollback, which is impossible if the backup is
-//! very recent or no reachable peer saw a later state. No data is lost, but reads may be stale; [`exemptions`] defines
+//! very recent or no reachable peer saw a later state. No data is lost, but reads may be stale; `exemptions` defines
 //! which.
 
 use std::borrow::Cow;
@@ -37,8 +37,6 @@ use crate::platform::storage::Durability;
 use crate::protocol::ring::buckets::{self, BucketLayoutSpec};
 use crate::protocol::ring::{BucketSettings, Mode};
 use crate::protocol::types::{Bucket, Digest, whole_micros};
-
-pub use crate::sim::compat::drive_aliases::*;
 
 /// Number of concurrent clients.
 const CLIENTS: u32 = 8;

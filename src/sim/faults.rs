@@ -16,8 +16,6 @@ use std::time::Duration;
 use super::net::{CrashKind, Link};
 use crate::platform::env::Entropy;
 
-pub use crate::sim::compat::faults_aliases::*;
-
 /// Age up to which restoring a backup may go undetected and cause stale quorum reads. A node records its progress every
 /// two seconds, and peers learn it with the next heartbeat. See `docs/reference/limitations.md`.
 const UNDETECTABLE_ROLLBACK_AGE: Duration = Duration::from_secs(3);

@@ -174,7 +174,7 @@ pub fn read(text: &str) -> Result<Vec<Line>, BadLine> {
 
 /// Parses a dot in its `Display` format: `actor@stamp`, both in hexadecimal.
 #[must_use]
-pub fn parse_dot(text: &str) -> Option<Dot> {
+pub(crate) fn parse_dot(text: &str) -> Option<Dot> {
     let (actor, stamp) = text.split_once('@')?;
     let actor = u64::from_str_radix(actor, 16).ok()?;
     Some(Dot::new(ActorId(actor), Stamp(u64::from_str_radix(stamp, 16).ok()?)))

@@ -32,10 +32,8 @@ use crate::protocol::ring::risk::data_loss_risks;
 use crate::protocol::ring::{Layout, Member, planner};
 use crate::protocol::types::{Bucket, PartitionId, StoreId, whole_micros};
 
-pub use crate::sim::compat::layouts_aliases::*;
-
 /// Maximum number of machines, including empty and failed ones.
-pub const MACHINES: usize = 9;
+pub(crate) const MACHINES: usize = 9;
 /// Minimum number of members: N + 1, so that one can always leave.
 const MIN_MEMBERS: usize = 4;
 /// Time without a layout change after which the cluster counts as stable.
@@ -340,7 +338,7 @@ fn instability_reason(cluster: &Cluster) -> Option<String> {
 
 /// Finds a key that the node stores but does not own.
 fn find_unowned_key(node: &Node, snapshot: &LayoutSnapshot) -> Option<String> {
-    let storage = node.replica().storage();
+    let storage = node.replica().storage().clone();
     let keys = storage.scan(Keyspace::Index, Unbounded, Unbounded).filter_map(|entry| Some(entry.ok()?.0));
     keys.into_iter().find(|stored| !is_owned(snapshot, stored)).map(|stored| stored.escape_ascii().to_string())
 }
@@ -590,7 +588,7 @@ impl Churn {
         let Some((machine, member)) = self.choose(self.members()) else { return };
         let Some(node) = self.cluster.node(machine) else { return };
         let Some(snapshot) = node.layouts().snapshot() else { return };
-        let storage = node.replica().storage();
+        let storage = node.replica().storage().clone();
         let all = storage.scan(Keyspace::Objects, Unbounded, Unbounded).filter_map(|entry| Some(entry.ok()?.0));
         let owned = all.enumerate().filter(|(_, stored)| is_owned(&snapshot, stored));
         let Some((at, _)) = self.choose(owned.collect()) else { return };

@@ -14,7 +14,6 @@
 mod batcher;
 pub mod check;
 pub mod cluster;
-mod compat;
 pub mod disk;
 pub mod drive;
 pub mod faults;
@@ -31,4 +30,3 @@ pub mod workload;
 
 #[cfg(feature = "unstable")]
 pub use batcher::Batcher;
-pub use compat::*;

@@ -21,10 +21,8 @@ use crate::platform::transport::Hello;
 use crate::protocol::types::Digest;
 use crate::protocol::types::sync::Mutex;
 
-pub use crate::sim::compat::net_aliases::*;
-
 /// Listen address of a node, as `host:port`.
-pub type Address = Arc<str>;
+pub(crate) type Address = Arc<str>;
 
 /// Behaviour of one direction of a link. Probabilities are per frame, from 0 to 1.
 #[derive(Clone, PartialEq, Debug)]
@@ -93,9 +91,7 @@ pub(super) enum Frame {
     Open {
         dial: u64,
         hello: Arc<Hello>,
-        /// The dialler's layout lists a member at this address.
-        to_member: bool,
-        member_since: Option<crate::protocol::types::Wall>,
+        greeting: crate::platform::transport::handshake::Greeting,
     },
     Opened {
         dial: u64,

@@ -12,7 +12,7 @@ pub const LAG: &str = rare_paths::DELAY_LOCAL_COMMIT;
 
 /// Name and per-opportunity probability of every rare path of ordinary buckets except [`LAG`], whose probability
 /// is set per run.
-pub const PATHS: [(&str, f64); 8] = [
+pub(crate) const PATHS: [(&str, f64); 8] = [
     (rare_paths::SINGLE_OPERATION_BATCH, 0.3),
     (rare_paths::STORAGE_QUEUE_FULL, 0.01),
     (rare_paths::RECORD_CACHE_MISS, 0.3),
@@ -34,7 +34,7 @@ pub fn choose(entropy: &Entropy) -> Chances {
 
 /// Returns whether `name` is a registered rare path.
 #[must_use]
-pub fn is_known(name: &str) -> bool {
+pub(crate) fn is_known(name: &str) -> bool {
     [LAG, rare_paths::RIVAL_PROPOSER, unstable::NO_SHORT_READ_PATH].contains(&name)
         || PATHS.iter().any(|(path, _)| *path == name)
 }

@@ -1,5 +1,5 @@
 //! Records when data directories were rolled back and when their nodes detected it, as input for
-//! [`exemptions`](super::check::exemptions).
+//! `exemptions`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard};
@@ -16,8 +16,6 @@ use crate::protocol::ring::Layout;
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::types::StoreId;
 use crate::protocol::types::sync::Mutex;
-
-pub use crate::sim::compat::rollbacks_aliases::*;
 
 /// Interval between checks for whether a node has detected its rollback.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -78,7 +76,7 @@ impl RollbackLog {
     }
 
     /// Records that the machine's directory was just restored from its backup, and polls until the node detects it.
-    pub fn record_rollback(&self, machine: usize) {
+    pub(crate) fn record_rollback(&self, machine: usize) {
         let back = self.clock.now().0;
         let live_now = live(&self.cluster);
         let name = format!("n{machine}");
@@ -114,7 +112,7 @@ impl RollbackLog {
     }
 
     /// Closes the machine's undetected rollbacks, because its directory is being discarded.
-    pub fn record_discard(&self, machine: usize) {
+    pub(crate) fn record_discard(&self, machine: usize) {
         let now = self.clock.now().0;
         let mut state = self.state();
         let unnoticed =
@@ -124,7 +122,7 @@ impl RollbackLog {
 
     /// Returns whether every rollback has been detected.
     #[must_use]
-    pub fn all_detected(&self) -> bool {
+    pub(crate) fn all_detected(&self) -> bool {
         self.state().entries.iter().all(|entry| entry.rollback.noticed.is_some())
     }
 

@@ -6,8 +6,6 @@ use std::fmt;
 use super::rare;
 use crate::platform::metrics::Metrics;
 
-pub use crate::sim::compat::tally_aliases::*;
-
 /// Event counts, summed over all processes of all nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SimStats {

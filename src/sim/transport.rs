@@ -21,10 +21,12 @@ use tokio::sync::oneshot;
 use super::net::{Address, CrashKind, Fabric, Frame, Packet, SimConnectError, SimNet};
 use super::time::SimClock;
 use crate::platform::env::{BoxFuture, Clock as _, Tasks};
-use crate::platform::transport::handshake::{HandshakeError, check_same_cluster};
+use crate::platform::transport::handshake::{Greeting, HandshakeError, check_same_cluster};
 use crate::platform::transport::messages::{RefusalCode, Reply, Request};
-use crate::platform::transport::{CallError, CallResponse, Handler, Hello, NO_LISTENER, Transport};
-use crate::protocol::types::{StoreId, Wall};
+use crate::platform::transport::{
+    CallError, CallResponse, Handler, Hello, Rejection, RejectionCause, Transport, Unsent,
+};
+use crate::protocol::types::StoreId;
 
 /// Listener's side of a connection.
 pub(super) struct Accepted {
@@ -176,11 +178,7 @@ impl Transport for SimTransport {
                 answer = call.run(&mut sent) => return answer,
                 () = late => {}
             }
-            if sent {
-                Err(CallError::TimedOut)
-            } else {
-                Err(CallError::NotSent("timed out waiting for a connection".to_owned()))
-            }
+            if sent { Err(CallError::TimedOut) } else { Err(CallError::not_sent("timed out waiting for a connection")) }
         })
     }
 
@@ -253,7 +251,7 @@ impl Call {
             if let Some((_, endpoint)) = self.net.fabric().endpoint_of(self.process) {
                 endpoint.dialed.remove(&self.to);
             }
-            return Err(CallError::Rejected(text));
+            return Err(CallError::rejected(RejectionCause::Other, text));
         }
         let (sender, receiver) = oneshot::channel();
         let waiting = self.wait_for(|_| Wait::Reply { connection, sender })?;
@@ -275,21 +273,21 @@ impl Call {
             }
             (endpoint.hello.clone(), endpoint.handler.clone())
         };
-        let to_member = handler.lists(&self.to);
+        let greeting = Greeting::of(&*handler, Some(&self.to), None);
         let (sender, receiver) = oneshot::channel();
         let waiting = self.wait_for(|_| Wait::Connection(sender))?;
-        let frame =
-            Frame::Open { dial: waiting.id, hello: hello.clone(), to_member, member_since: handler.member_since() };
+        let frame = Frame::Open { dial: waiting.id, hello: hello.clone(), greeting };
         self.net.post(Packet { from: waiting.from.clone(), to: self.to.clone(), frame });
         let opened = receiver.await.map_err(|_| not_serving())??;
         let mut fabric = self.net.fabric();
         let Some((_, endpoint)) = fabric.endpoint_of(self.process) else { return Err(not_serving()) };
         if !Arc::ptr_eq(&endpoint.hello, &hello) {
-            return Err(CallError::NotSent("this node's identity changed while connecting".to_owned()));
+            return Err(CallError::not_sent("this node's identity changed while connecting"));
         }
         let handler = endpoint.handler.clone();
         drop(fabric);
-        admit(&*handler, &hello, &opened.hello, None, None).map_err(|reason| reason.into_call_error(&self.to))?;
+        admit(&*handler, &hello, &opened.hello, &Greeting::default())
+            .map_err(|reason| reason.into_call_error(&self.to))?;
         let mut fabric = self.net.fabric();
         if let Some((_, endpoint)) = fabric.endpoint_of(self.process) {
             endpoint.dialed.insert(self.to.clone(), opened.clone());
@@ -314,16 +312,10 @@ struct Registered {
 }
 
 /// Applies the handshake's cluster check and the handler's admission rules. Secrets are not simulated.
-fn admit(
-    handler: &dyn Handler,
-    mine: &Hello,
-    peer: &Hello,
-    dialled: Option<String>,
-    member_since: Option<Wall>,
-) -> Result<(), SimConnectError> {
-    check_same_cluster(mine, peer, dialled).map_err(|refused| {
-        if let HandshakeError::OtherCluster { stranger, .. } = &refused {
-            handler.overhear_member(stranger, member_since);
+fn admit(handler: &dyn Handler, mine: &Hello, peer: &Hello, greeting: &Greeting) -> Result<(), SimConnectError> {
+    check_same_cluster(mine, peer, greeting).map_err(|refused| {
+        if let HandshakeError::OtherCluster { foreign, .. } = &refused {
+            handler.overhear(foreign);
         }
         SimConnectError::OtherCluster(refused.to_string())
     })?;
@@ -334,24 +326,22 @@ impl SimConnectError {
     /// Converts the failure into the error reported for a call to `address`.
     fn into_call_error(self, address: &Address) -> CallError {
         match self {
-            Self::NoListener => CallError::NotSent(format!("{NO_LISTENER}: no process is listening at {address}")),
-            Self::Rejected(reason) => CallError::Rejected(reason),
+            Self::NoListener => CallError::NotSent(Unsent::NoListener(address.to_string())),
+            Self::Rejected(reason) => CallError::Rejected(Rejection::decode(reason)),
             Self::OtherCluster(reason) => CallError::OtherCluster(reason),
         }
     }
 }
 
 fn not_serving() -> CallError {
-    CallError::NotSent("this node's peer transport is not running".to_owned())
+    CallError::not_sent("this node's peer transport is not running")
 }
 
 impl SimNet {
     /// Dispatches an arrived frame to its recipient.
     pub(super) fn deliver(&self, Packet { from, to, frame }: Packet) {
         match frame {
-            Frame::Open { dial, hello, to_member, member_since } => {
-                self.handle_open(from, to, dial, hello, to_member, member_since)
-            }
+            Frame::Open { dial, hello, greeting } => self.handle_open(from, to, dial, hello, greeting),
             Frame::Opened { dial, answer } => {
                 if let Some(Pending { wait: Wait::Connection(sender), .. }) = self.fabric().pending.remove(&dial) {
                     let answer = answer.map(|(connection, hello)| Dialed { connection, hello });
@@ -375,15 +365,7 @@ impl SimNet {
         }
     }
 
-    fn handle_open(
-        &self,
-        from: Address,
-        to: Address,
-        dial: u64,
-        hello: Arc<Hello>,
-        to_member: bool,
-        member_since: Option<Wall>,
-    ) {
+    fn handle_open(&self, from: Address, to: Address, dial: u64, hello: Arc<Hello>, greeting: Greeting) {
         let listener = {
             let fabric = self.fabric();
             if fabric.silent.contains(&to) {
@@ -391,8 +373,7 @@ impl SimNet {
             }
             fabric.endpoints.get(&to).map(|endpoint| (endpoint.handler.clone(), endpoint.hello.clone()))
         };
-        let dialled = to_member.then(|| to.to_string());
-        let answer = match listener.map(|(handler, mine)| admit(&*handler, &mine, &hello, dialled, member_since)) {
+        let answer = match listener.map(|(handler, mine)| admit(&*handler, &mine, &hello, &greeting)) {
             None => Err(SimConnectError::NoListener),
             Some(Err(reason)) => Err(reason),
             Some(Ok(())) => {

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use quorate::env::Env;
-use quorate::{BucketHandle, Client, ClientConfig, Level};
+use quorate::options::ClientConfig;
+use quorate::platform::env::Env;
+use quorate::{BucketHandle, Client, Level};
 
 use crate::faults::{expect_exit, wait_for_n3};
 use crate::support::cpu;

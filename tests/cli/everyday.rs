@@ -114,7 +114,7 @@ async fn an_endpoint_keeps_its_path() {
     typed(0, base, &format!("status --timeout 30s --admin {admin}"));
     typed(0, base, &format!("bench --duration 200ms --warmup 20ms --clients 1 --keys 2 --endpoint {url}"));
     let client = quorate::Client::builder([url]).build().unwrap();
-    let bucket = quorate::types::Bucket::new("b").unwrap();
+    let bucket = quorate::protocol::types::Bucket::new("b").unwrap();
     assert_eq!(client.bucket(&bucket, std::time::Duration::from_secs(30)).await.unwrap().bucket, "b");
 }
 

@@ -5,10 +5,10 @@ use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
 use quorate::client::{Client, ClientConfig};
-use quorate::env::Env;
 use quorate::kv::{Kv, Lifetime, Value, WriteOptions};
-use quorate::quorum::Level;
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::platform::env::Env;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 use tempfile::NamedTempFile;
 
 use crate::faults::{expect_exit, run, until, wait_for_n3};
@@ -102,7 +102,7 @@ fn variants_of_a_file_store_the_same_rows() {
     let binary = [
         gzip(clean),
         windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        clean.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
     ];
     for (index, content) in texts.map(String::into_bytes).iter().chain(&binary).enumerate() {
         import(0, base, &format!("v{index} --key id"), content);
@@ -110,6 +110,8 @@ fn variants_of_a_file_store_the_same_rows() {
     }
     import(0, base, "latin --key id --encoding windows-1252", b"name,id\nZ\xfcrich,007");
     assert_eq!(values(&export(base, "latin")), rows[..1]);
+    import(0, base, "marked --key id --encoding windows-1252", &windows);
+    assert_eq!(values(&export(base, "marked")), rows, "a BOM overrides --encoding");
     let numbers = r#"{"id":123456789012345678901234567890,"price":1.10}"#;
     import(0, base, "numbers --key id", numbers);
     assert_eq!(values(&export(base, "numbers")), [numbers]);

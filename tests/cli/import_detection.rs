@@ -207,12 +207,38 @@ fn line_breaks_in_cells_stay_as_written() {
 }
 
 #[test]
-fn utf16_keeps_a_replacement_character_and_rejects_a_lone_surrogate() {
+fn malformed_text_is_rejected_by_row() {
     let (_node, base) = single_node();
-    let units = "\u{feff}id,v\n1,\u{fffd}\n2,".encode_utf16().chain([0xd800]).chain("\n3,😀\n".encode_utf16());
-    let report = stderr(&import(1, base, "b --key id", units.flat_map(u16::to_le_bytes).collect::<Vec<_>>()));
-    assert_eq!(values(&export(base, "b")), ["{\"id\":\"1\",\"v\":\"\u{fffd}\"}", r#"{"id":"3","v":"😀"}"#]);
-    assert!(report.contains("line 3: the text is not valid UTF-16LE"), "{report}");
+    let units = "\u{feff}id,v\n1,\u{fffd}\n2,".encode_utf16().chain([0xd800]).chain("\n3,😀\n4,".encode_utf16());
+    let truncated: Vec<_> = units.flat_map(u16::to_le_bytes).chain([b'x']).collect();
+    let report = stderr(&import(1, base, "utf16 --key id", truncated));
+    assert_eq!(values(&export(base, "utf16")), [r#"{"id":"3","v":"😀"}"#]);
+    for line in [2, 3, 5] {
+        assert!(report.contains(&format!("line {line}: the text is not valid UTF-16LE, or has")), "{report}");
+    }
+
+    for (index, (bom, flags)) in [("", ""), ("\u{feff}", ""), ("", " --encoding utf-8")].into_iter().enumerate() {
+        let content = [format!("{bom}id,v\n1,\u{fffd}\n").as_bytes(), b"2,Z\xfcrich\n"].concat();
+        let report = stderr(&import(1, base, &format!("utf8-{index} --key id{flags}"), content));
+        assert_eq!(values(&export(base, &format!("utf8-{index}"))), ["{\"id\":\"1\",\"v\":\"\u{fffd}\"}"]);
+        assert!(report.contains("line 3: the text is not valid UTF-8"), "{report}");
+    }
+}
+
+#[test]
+fn utf16_without_a_bom_needs_its_encoding() {
+    let (_node, base) = single_node();
+    for (name, order) in [("utf-16le", u16::to_le_bytes as fn(u16) -> [u8; 2]), ("utf-16be", u16::to_be_bytes)] {
+        let content: Vec<_> = STATES.encode_utf16().flat_map(order).collect();
+        for flags in ["--key name", "--key name --encoding windows-1252"] {
+            let report = stderr(&import(2, base, &format!("{name} {flags}"), &content));
+            assert!(report.contains("UTF-16 without a byte order mark"), "{report}");
+        }
+        assert_eq!(export(base, name), "");
+        import(0, base, &format!("{name} --key name --encoding {name}"), &content);
+        assert_eq!(keys(base, name), ["Ann", "Bob", "Cy"]);
+    }
+    assert_keys(base, &[("--key id --encoding utf-8", "id,v\n1,a\0b\n", &["1"])]);
 }
 
 #[test]

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::kv::{Kv as _, WriteOptions, wire};
-use quorate::quorum::Level;
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::io::InspectReader;

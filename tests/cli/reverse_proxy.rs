@@ -7,11 +7,12 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use quorate::client::{Client, ClientConfig};
-use quorate::env::Env;
-use quorate::http::ServeLimits;
 use quorate::kv::batch::{BatchResult, Operation};
 use quorate::kv::{ErrorCode, Outcome};
-use quorate::{Bucket, Key, Kv as _, ObjectId, WriteOptions};
+use quorate::options::WriteOptions;
+use quorate::platform::env::Env;
+use quorate::server::http::ServeLimits;
+use quorate::{Bucket, Key, Kv as _, ObjectId};
 use tempfile::TempDir;
 
 use crate::faults::{expect_exit, until};

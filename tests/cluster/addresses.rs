@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quorate::kv::Kv;
 use quorate::kv::admin::{Precondition, Status};
-use quorate::quorum::Level;
-use quorate::types::Bucket;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::Bucket;
 use serde_json::json;
 
 use crate::support::cpu;

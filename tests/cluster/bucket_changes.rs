@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::kv::admin::{FaultKind, FaultRequest, Precondition, WorkerCommand};
-use quorate::{Bucket, Error, ErrorCode, Kv as _, Level, ReadOptions, WriteOptions, WriteRequest};
+use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
+use quorate::{Bucket, Error, ErrorCode, Kv as _, Level};
 use serde_json::{Value, json};
 
 use crate::linearizable::{TIMEOUT, configure_bucket, id, wait_until};

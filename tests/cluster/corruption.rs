@@ -7,8 +7,8 @@ use std::time::Duration;
 use quorate::client::Client;
 use quorate::kv::admin::{ScrubView, WorkerCommand};
 use quorate::kv::{Kv, ReadOptions, WriteOptions};
-use quorate::quorum::Level;
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 
 use crate::support::cpu;
 use crate::support::server::{Server, pause, start_all};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use quorate::client::Client;
 use quorate::kv::{Error, ErrorCode, Kv, Outcome, ReadOptions, WriteOptions};
-use quorate::quorum::Level;
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 
 use crate::support::cpu;
 use crate::support::server::{Server, start_all};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate::client::Client;
 use quorate::kv::{ErrorCode, Kv, Outcome};
-use quorate::quorum::Level;
+use quorate::protocol::quorum::Level;
 
 use crate::support::data::{for_each_concurrent, id, records, value, write};
 use crate::support::server::{Server, free_ports, pause, start_all};

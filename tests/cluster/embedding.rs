@@ -1,10 +1,10 @@
 //! The embedding API, on in-process nodes with in-memory storage and loopback TCP.
 
 use quorate::Node;
-use quorate::causality::TokenKind;
 use quorate::kv::{ErrorCode, Kv, Outcome, ReadOptions, Session, WriteOptions};
-use quorate::quorum::Level;
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::protocol::causality::TokenKind;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 
 use crate::support::cpu;
 use crate::support::embedded::{cluster, stop};

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use quorate::cluster::JoinState;
-use quorate::env::Entropy;
+use quorate::dynamo::cluster::JoinState;
+use quorate::dynamo::replica::Audit;
 use quorate::kv::admin::{HintAdmin as _, NodeView as _};
 use quorate::kv::{Kv, WriteOptions};
 use quorate::node::{Config, Node};
-use quorate::quorum::Level;
-use quorate::replica::Audit;
-use quorate::storage::memory::MemoryDisk;
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::platform::env::Entropy;
+use quorate::platform::storage::memory::MemoryDisk;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 
 use crate::support::cpu;
 use crate::support::embedded;

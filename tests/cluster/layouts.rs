@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use quorate::cluster::JoinState;
-use quorate::env::Env;
+use quorate::dynamo::cluster::JoinState;
 use quorate::kv::admin::layouts::{CommitRequest, LabelsRequest, OperationView, PlanRequest, PlanView};
 use quorate::kv::admin::{LayoutAdmin, NodeView};
 use quorate::kv::{Error, ErrorCode, ErrorReason, Kv, Outcome, ReadOptions, WriteOptions};
 use quorate::node::Node;
-use quorate::quorum::Level;
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::platform::env::Env;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 
 use crate::support::cpu;
 use crate::support::embedded;

@@ -3,10 +3,10 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use quorate::cluster::JoinState;
+use quorate::dynamo::cluster::JoinState;
 use quorate::kv::{ErrorCode, Kv, Outcome, ReadOptions, WriteOptions};
 use quorate::node::{Builder, Config, Node};
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 
 use crate::support::cpu;
 use crate::support::ports::free_addresses;

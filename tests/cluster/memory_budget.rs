@@ -6,15 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use quorate::causality::MergeRules;
-use quorate::gc::Epoch;
+use quorate::dynamo::replica::{MergeCause, MergeRequest, Place, ReplicaError, Reserve, name_of};
 use quorate::kv::admin::NodeView;
 use quorate::kv::{Error, ErrorCode, Kv, Outcome, ReadOptions, WriteOptions};
 use quorate::node::{Builder, Config, Node};
-use quorate::replica::{MergeCause, MergeRequest, Place, ReplicaError, Reserve, name_of};
-use quorate::ring::Grid;
-use quorate::storage::{Batch, Durability, Keyspace, Space};
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::platform::storage::{Batch, Durability, Keyspace, Space};
+use quorate::protocol::causality::MergeRules;
+use quorate::protocol::gc::Epoch;
+use quorate::protocol::ring::Grid;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 
 use crate::support::cpu;
 use crate::support::isolation::ran_in_child_process;
@@ -164,9 +164,10 @@ async fn transferred_records_are_limited_and_release_their_message() {
     for page in records.chunks(BURST) {
         let message = Bytes::from(page.iter().map(|(_, record)| &record[..]).collect::<Vec<_>>().concat());
         let mut rest = message.clone();
+        let replica = node.replica();
         let merges = page.iter().map(|(stored, record)| {
             let (id, generation) = name_of(stored).unwrap();
-            node.replica().merge(MergeRequest {
+            replica.merge(MergeRequest {
                 place: Place::of(grid, &id, generation),
                 record: rest.split_to(record.len()),
                 rules: MergeRules::default(),
@@ -194,7 +195,7 @@ async fn transferred_records_are_limited_and_release_their_message() {
 async fn empty_merkle_leaf_takes_no_space() {
     let _cpu = cpu::shared().await;
     let node = start(builder().memory(BUDGET)).await;
-    let storage = node.replica().storage();
+    let storage = node.replica().storage().clone();
     for (delta, is_stored) in [(7, true), (7_u128.wrapping_neg(), false)] {
         let mut batch = Batch::new();
         batch.add(Keyspace::Merkle, "leaf", delta);

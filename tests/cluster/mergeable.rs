@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use quorate::kv::admin::{SnapshotRequest, Status};
-use quorate::{Bucket, BucketHandle, Key, Kv, Level, ObjectId, Update, WriteOptions, WriteRequest};
+use quorate::options::{WriteOptions, WriteRequest};
+use quorate::{Bucket, BucketHandle, Key, Kv, Level, ObjectId, Update};
 
 use crate::linearizable::{TIMEOUT, create_bucket, wait_until};
 use crate::support::cpu;

@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use quorate::kv::admin::Status;
-use quorate::{Bucket, Key, Kv as _, ObjectId, ReadOptions, WriteOptions};
+use quorate::options::{ReadOptions, WriteOptions};
+use quorate::{Bucket, Key, Kv as _, ObjectId};
 
 use crate::linearizable::{TIMEOUT, wait_until};
 use crate::support::cpu;

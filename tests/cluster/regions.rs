@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use quorate::kv::{Kv, ReadOptions, WriteOptions};
-use quorate::quorum::Level;
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 use serde_json::{Value, json};
 
 use crate::support::cpu;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate::client::Client;
 use quorate::kv::{Kv, ReadOptions};
-use quorate::quorum::Level;
+use quorate::protocol::quorum::Level;
 use tokio::sync::RwLock;
 use tokio::task::JoinSet;
 

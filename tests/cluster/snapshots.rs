@@ -9,8 +9,8 @@ use quorate::client::Client;
 use quorate::kv::admin::layouts::OperationView;
 use quorate::kv::admin::{SnapshotRequest, SnapshotView, Status};
 use quorate::kv::{Kv, ReadOptions, WriteOptions};
-use quorate::quorum::Level;
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 
 use crate::support::cpu;
 use crate::support::server::{Server, free_ports, pause, start_all};

@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 
 use crate::stored_data::{self, backup_url, bucket_settings};
 use crate::support::server::{Server, pause, start_all};
-use crate::{Release, api_request, request, run_cli, send, send_for_json};
+use crate::{Release, api_request, current_binary, request, run_cli, send, send_for_json};
 
 const FOLDER: &str = "regions";
 const RECORDED_PORTS: [u16; 3] = [7974, 7984, 7994];
@@ -131,22 +131,6 @@ async fn assert_writable(servers: &[Server], stage: &str) {
     }
 }
 
-/// Has a release write this part of the fixture below `root`.
-pub(crate) async fn write(release: Release, root: &Path) {
-    let root = root.join(FOLDER);
-    let mut servers = cluster(&root);
-    stored_data::use_peer_ports(&mut servers, RECORDED_PORTS);
-    servers.iter_mut().for_each(|server| server.binary = release.binary());
-    start(&mut servers).await;
-    write_buckets(&servers[0], &root).await;
-    assert_buckets(&servers, &root).await;
-    run_cli(&servers[0], &format!("backup create {} --name backup", backup_url(&root)));
-    run_cli(&servers[0], "snapshot create --name fixture");
-    for server in &mut servers {
-        assert!(server.terminate().success());
-    }
-}
-
 #[tokio::test]
 async fn data_directories_of_0_5_0_keep_groups_regions_and_limits() {
     let fixture = Release::V0_5_0.unpack_fixture();
@@ -154,6 +138,7 @@ async fn data_directories_of_0_5_0_keep_groups_regions_and_limits() {
     let mut servers = cluster(&root);
     stored_data::use_peer_ports(&mut servers, RECORDED_PORTS);
     start(&mut servers).await;
+    stored_data::assert_format_5_starts(&servers).await;
     assert_buckets(&servers, &root).await;
     assert_writable(&servers, "opened").await;
 }
@@ -181,17 +166,17 @@ async fn backup_of_0_5_0_keeps_groups_regions_and_protection() {
 }
 
 #[tokio::test]
-#[ignore = "needs the released binary: scripts/test-upgrade"]
-async fn rolling_upgrade_from_0_5_0_keeps_groups_regions_and_limits() {
+#[ignore = "needs the released binary: scripts/test upgrade"]
+async fn rolling_upgrade_keeps_groups_regions_and_limits() {
     let root = tempfile::tempdir().unwrap();
-    let released = Release::V0_5_0.binary();
-    let current = Path::new(env!("CARGO_BIN_EXE_quorate"));
+    let (released, current) = (Release::PREVIOUS.binary(), current_binary());
     let mut servers = cluster(root.path());
     servers.iter_mut().for_each(|server| server.binary.clone_from(&released));
     start(&mut servers).await;
     write_buckets(&servers[0], root.path()).await;
     // The last stage is a downgrade.
-    for (stage, (index, binary)) in [(0, current), (2, current), (1, current), (0, &*released)].into_iter().enumerate()
+    for (stage, (index, binary)) in
+        [(0, &current), (2, &current), (1, &current), (0, &released)].into_iter().enumerate()
     {
         assert!(servers[index].terminate().success());
         servers[index].binary = binary.into();

@@ -51,12 +51,14 @@ pub(crate) fn compress(servers: &[Server]) {
     servers.iter().for_each(|server| run_cli(server, "compact"));
 }
 
-/// Checks that a stopped node's store has a table file with a zstd frame.
+/// Checks that a node's store has a table file with a zstd frame.
 pub(crate) fn assert_compressed(directory: &Path) {
     const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
     let files = fs::read_dir(directory.join("store")).unwrap().map(|entry| entry.unwrap().path());
     let mut tables = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
-    assert!(tables.any(|path| fs::read(path).unwrap().windows(4).any(|bytes| bytes == ZSTD_MAGIC)));
+    // A running node may delete a file meanwhile.
+    let has_frame = |path| fs::read(path).unwrap_or_default().windows(4).any(|bytes| bytes == ZSTD_MAGIC);
+    assert!(tables.any(has_frame), "{} has no table file with zstd", directory.display());
 }
 
 async fn assert_query(server: &Server, query: &str, matches: fn(&usize) -> bool) {

@@ -5,6 +5,7 @@
 //! also has cache buckets and a token file, from 0.3.0 on the records of [`format_2_data`], and from 0.4.0 on those of
 //! [`format_3_data`] and a backup. That of 0.5.0 includes the cluster of [`format_4_data`]. From 0.6.0 on, a fixture has
 //! the indexes and table files of [`format_5_data`], and from 0.7.0 on the array index and archive of [`format_6_data`].
+//! From 0.8.0 on, it has touched values, two attempts of one write, membership files and the files of [`export_data`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -14,26 +15,28 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::{Map, Value, json};
 use tempfile::TempDir;
+use tokio::sync::{Mutex, MutexGuard};
 
 use crate::support::server::{Server, pause, start_all};
+use crate::support::wait::until;
 use crate::{
-    Release, api_request, enable_redis, format_2_data, format_3_data, format_4_data, format_5_data, format_6_data,
-    request, run, run_cli, send, token_file,
+    Release, api_request, enable_redis, export_data, format_2_data, format_3_data, format_5_data, format_6_data,
+    request, run, run_cli, send,
 };
 
 /// Each cache bucket's name and settings.
-const CACHES: [(&str, &str); 2] = [
+pub(crate) const CACHES: [(&str, &str); 2] = [
     ("pages", "role=cache ttl=1h ttl_jitter=20 negative_ttl=7s stale_while_revalidate=9s max_value=1000"),
     ("hot", "role=cache backing=plain stale_if_error=1h origin_timeout=20s"),
 ];
-/// The key that was written after the snapshot, while `n3` was down.
-const HINTED: &str = "plain/hinted";
+/// The prefix of the keys that were written after the snapshot, while `n3` was down.
+pub(crate) const HINTED: &str = "plain/hinted";
 
 /// The fields of a sibling that `quorate backup restore` keeps.
 const RESTORED_FIELDS: [&str; 5] = ["value", "value_b64", "content_type", "meta", "expires_at"];
 
 /// A read response and its session token, by `bucket/key`.
-type Responses = BTreeMap<String, (Value, String)>;
+pub(crate) type Responses = BTreeMap<String, (Value, String)>;
 
 pub(crate) fn cluster(root: &Path) -> Vec<Server> {
     let mut servers = Server::cluster(3, root);
@@ -46,8 +49,10 @@ pub(crate) fn cluster(root: &Path) -> Vec<Server> {
     servers
 }
 
-/// Uses the peer ports in the fixture's layout. They are outside the range that other tests allocate from.
-fn cluster_on_recorded_ports(release: Release, root: &Path) -> Vec<Server> {
+/// Uses the peer ports in the fixture's layout. They are outside the range that other tests allocate from, and the guard
+/// reserves them among the tests of this fixture.
+pub(crate) async fn cluster_on_recorded_ports(release: Release, root: &Path) -> (MutexGuard<'static, ()>, Vec<Server>) {
+    static IN_USE: [Mutex<()>; Release::PREVIOUS as usize + 1] = [const { Mutex::const_new(()) }; _];
     let ports = match release {
         Release::V0_1_0 => [7942, 7952, 7962],
         Release::V0_2_0 => [7972, 7982, 7992],
@@ -56,10 +61,11 @@ fn cluster_on_recorded_ports(release: Release, root: &Path) -> Vec<Server> {
         Release::V0_5_0 => [7944, 7954, 7964],
         Release::V0_6_0 => [7945, 7955, 7965],
         Release::V0_7_0 => [7946, 7956, 7966],
+        Release::V0_8_0 => [7947, 7957, 7967],
     };
     let mut servers = cluster(root);
     use_peer_ports(&mut servers, ports);
-    servers
+    (IN_USE[release as usize].lock().await, servers)
 }
 
 pub(crate) fn use_peer_ports(servers: &mut [Server], ports: [u16; 3]) {
@@ -70,7 +76,7 @@ pub(crate) fn use_peer_ports(servers: &mut [Server], ports: [u16; 3]) {
 }
 
 /// Reads a key without repairing it, retrying while replicas are still syncing.
-async fn read(server: &Server, key: &str, level: &str) -> (Value, String) {
+pub(crate) async fn read(server: &Server, key: &str, level: &str) -> (Value, String) {
     for _ in 0..600 {
         let get = request(server, Method::GET, &format!("{key}?r={level}&repair=off"));
         let response = get.header("accept", "application/vnd.quorate.object+json").send().await.unwrap();
@@ -83,16 +89,48 @@ async fn read(server: &Server, key: &str, level: &str) -> (Value, String) {
     panic!("{key} never became readable\n{}", server.log());
 }
 
-fn unpack(release: Release) -> (TempDir, Responses) {
-    let root = release.unpack_fixture();
-    let responses: Responses =
-        serde_json::from_slice(&std::fs::read(root.path().join("responses.json")).unwrap()).unwrap();
+pub(crate) fn recorded_responses(root: &Path) -> Responses {
+    let responses: Responses = serde_json::from_slice(&std::fs::read(root.join("responses.json")).unwrap()).unwrap();
     assert_eq!(responses["plain/siblings"].0["siblings"].as_array().unwrap().len(), 2);
+    responses
+}
+
+/// Unpacks a fixture, and returns the responses that its snapshot, backup and export must reproduce.
+fn unpack_for_restore(release: Release) -> (TempDir, Responses) {
+    let root = release.unpack_fixture();
+    let mut responses = recorded_responses(root.path());
+    responses.retain(|key, _| !key.starts_with(HINTED));
     (root, responses)
 }
 
+/// Waits until `n3` has the writes that it missed.
+pub(crate) async fn wait_for_hinted_writes(servers: &[Server], expected: &Responses) {
+    run_cli(&servers[0], "hints wait --timeout 60s");
+    // A hint is older than the hint window, so `n1` turns it into an anti-entropy run for its partition.
+    for (key, (response, _)) in expected.iter().filter(|(key, _)| key.starts_with(HINTED)) {
+        until(&format!("n3 has {key}"), async || {
+            read(&servers[2], key, "one").await.0["siblings"] == response["siblings"]
+        })
+        .await;
+    }
+}
+
+/// Returns whether a node has ever turned zstd on, which it does once its layout has format version 5.
+pub(crate) fn uses_zstd(server: &Server) -> bool {
+    server.log().contains("use zstd")
+}
+
+/// Waits until the cluster has format version 5, and checks that each node then compresses its data with zstd.
+pub(crate) async fn assert_format_5_starts(servers: &[Server]) {
+    for server in servers {
+        server.wait_for("it uses zstd", |_| uses_zstd(server)).await;
+    }
+    format_5_data::compress(servers);
+    servers.iter().for_each(|server| format_5_data::assert_compressed(&server.directory));
+}
+
 /// Checks every node's own copy of every key, and the bucket settings.
-async fn assert_contents(servers: &[Server], expected: &Responses) {
+pub(crate) async fn assert_contents(servers: &[Server], expected: &Responses) {
     for server in servers {
         for (key, (response, _)) in expected {
             assert_eq!(read(server, key, "one").await.0["siblings"], response["siblings"], "{key}");
@@ -132,44 +170,12 @@ async fn assert_caches(servers: &[Server], root: &Path, ignored: &[&str]) {
     }
 }
 
-#[tokio::test]
-async fn data_directories_hints_and_contexts_of_0_1_0_still_work() {
-    open_data_directories(Release::V0_1_0).await;
-}
-
-#[tokio::test]
-async fn data_directories_hints_contexts_and_caches_of_0_2_0_still_work() {
-    open_data_directories(Release::V0_2_0).await;
-}
-
-#[tokio::test]
-async fn data_directories_bucket_kinds_redis_types_and_cursors_of_0_3_0_still_work() {
-    open_data_directories(Release::V0_3_0).await;
-}
-
-#[tokio::test]
-async fn data_directories_pages_streams_and_receipts_of_0_4_0_still_work() {
-    open_data_directories(Release::V0_4_0).await;
-}
-
-#[tokio::test]
-async fn data_directories_of_0_5_0_still_work() {
-    open_data_directories(Release::V0_5_0).await;
-}
-
-#[tokio::test]
-async fn data_directories_indexes_and_zstd_of_0_6_0_still_work() {
-    open_data_directories(Release::V0_6_0).await;
-}
-
-#[tokio::test]
-async fn data_directories_and_array_indexes_of_0_7_0_still_work() {
-    open_data_directories(Release::V0_7_0).await;
-}
+test_releases!(open_data_directories: V0_1_0, V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0, V0_7_0, V0_8_0);
 
 async fn open_data_directories(release: Release) {
-    let (root, expected) = unpack(release);
-    let mut servers = cluster_on_recorded_ports(release, root.path());
+    let root = release.unpack_fixture();
+    let expected = recorded_responses(root.path());
+    let (_ports, mut servers) = cluster_on_recorded_ports(release, root.path()).await;
     if release.has_format_5() {
         servers.iter().for_each(|server| format_5_data::assert_compressed(&server.directory));
     }
@@ -180,24 +186,15 @@ async fn open_data_directories(release: Release) {
             server.wait_until_ready().await;
         }
         format_3_data::assert_receipt(&servers[1], root.path()).await;
+        let has_started = servers.iter().any(uses_zstd) && !release.has_format_5();
+        assert!(!has_started, "format version 5 must wait for the member that is down");
     }
     servers.iter_mut().filter(|server| !server.is_running()).for_each(Server::start);
     for server in &servers {
         server.wait_until_up(3).await;
     }
-    servers[0]
-        .wait_for("it warns only if a join would start format version 5", |status| {
-            status.attention.iter().any(|warning| warning.code == "join_ends_downgrade") != release.has_format_5()
-        })
-        .await;
-    run_cli(&servers[0], "hints wait --timeout 60s");
-    // The hint is older than the hint window, so `n1` turns it into an anti-entropy run for its partition.
-    for _ in 0..1200 {
-        if read(&servers[2], HINTED, "one").await.0["siblings"] == expected[HINTED].0["siblings"] {
-            break;
-        }
-        pause(Duration::from_millis(100)).await;
-    }
+    wait_for_hinted_writes(&servers, &expected).await;
+    assert_format_5_starts(&servers).await;
     assert_contents(&servers, &expected).await;
     if release.has_caches_and_token_files() {
         assert_caches(&servers, root.path(), &[]).await;
@@ -215,6 +212,8 @@ async fn open_data_directories(release: Release) {
     }
     if release.has_format_6() {
         format_6_data::assert_array_index(&servers).await;
+    } else if release.has_format_5() {
+        format_5_data::assert_first_version(&servers).await;
     }
 
     let (response, floor) = &expected["plain/siblings"];
@@ -223,65 +222,29 @@ async fn open_data_directories(release: Release) {
     let (merged, _) = read(&servers[2], "plain/siblings", "all").await;
     assert_eq!(merged["siblings"].as_array().unwrap().len(), 1, "the old context supersedes both siblings");
     assert_eq!(merged["siblings"][0]["value"], "merged");
-    if matches!(release, Release::V0_5_0) {
-        assert_zstd_starts_on_request(&mut servers).await;
-        assert_eq!(read(&servers[2], "plain/siblings", "all").await.0["siblings"], merged["siblings"]);
-    }
 }
 
-async fn assert_zstd_starts_on_request(servers: &mut [Server]) {
-    let uses_zstd = |server: &Server| server.log().contains("use zstd");
-    assert!(!servers.iter().any(uses_zstd), "the upgrade alone must not rule out a downgrade");
-    assert!(servers[1].terminate().success());
-    servers[1].set("cluster.min_format_version", "5");
-    servers[1].start();
-    for server in &*servers {
-        server.wait_for("it uses zstd", |_| uses_zstd(server)).await;
-    }
-    run_cli(&servers[0], "compact");
+test_releases!(membership_file_prevents_a_second_cluster: V0_8_0);
+
+async fn membership_file_prevents_a_second_cluster(release: Release) {
+    let root = release.unpack_fixture();
+    let mut server = Server::fresh(root.path(), "n1", &[]);
+    std::fs::remove_dir_all(server.directory.join("store")).unwrap();
+    server.start();
+
+    let file = server.directory.join("membership").display().to_string();
+    let names_file = |(status, body): (u16, String)| status == 503 && body.contains(&file);
+    until("the emptied node waits for its cluster", async || server.readyz().await.is_ok_and(names_file)).await;
 }
 
-#[tokio::test]
-async fn snapshot_of_0_1_0_restores_completely() {
-    restore_snapshot(Release::V0_1_0).await;
-}
-
-#[tokio::test]
-async fn snapshot_of_0_2_0_restores_completely() {
-    restore_snapshot(Release::V0_2_0).await;
-}
-
-#[tokio::test]
-async fn snapshot_of_0_3_0_restores_completely() {
-    restore_snapshot(Release::V0_3_0).await;
-}
-
-#[tokio::test]
-async fn snapshot_of_0_4_0_restores_completely() {
-    restore_snapshot(Release::V0_4_0).await;
-}
-
-#[tokio::test]
-async fn snapshot_of_0_5_0_restores_completely() {
-    restore_snapshot(Release::V0_5_0).await;
-}
-
-#[tokio::test]
-async fn snapshot_of_0_6_0_restores_completely() {
-    restore_snapshot(Release::V0_6_0).await;
-}
-
-#[tokio::test]
-async fn snapshot_of_0_7_0_restores_completely() {
-    restore_snapshot(Release::V0_7_0).await;
-}
+test_releases!(restore_snapshot: V0_1_0, V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0, V0_7_0, V0_8_0);
 
 async fn restore_snapshot(release: Release) {
-    let (root, mut expected) = unpack(release);
-    expected.remove(HINTED).unwrap();
+    let (root, expected) = unpack_for_restore(release);
     let mut servers = cluster(&root.path().join("restored"));
     restore_directories(&servers, root.path());
     start_all(&mut servers).await;
+    assert_format_5_starts(&servers).await;
     assert_contents(&servers, &expected).await;
     if release.has_caches_and_token_files() {
         assert_caches(&servers, root.path(), &[]).await;
@@ -318,178 +281,61 @@ pub(crate) fn backup_url(root: &Path) -> String {
     format!("file://{}/backups", root.display())
 }
 
-#[tokio::test]
-async fn backup_of_0_4_0_restores_into_a_running_cluster() {
-    restore_backup(Release::V0_4_0).await;
-}
+test_releases!(restore_archive: V0_7_0, V0_8_0);
 
-#[tokio::test]
-async fn backup_of_0_5_0_restores_into_a_running_cluster() {
-    restore_backup(Release::V0_5_0).await;
-}
-
-#[tokio::test]
-async fn backup_of_0_6_0_restores_into_a_running_cluster() {
-    restore_backup(Release::V0_6_0).await;
-}
-
-#[tokio::test]
-async fn backup_of_0_7_0_restores_into_a_running_cluster() {
-    restore_backup(Release::V0_7_0).await;
-}
-
-#[tokio::test]
-async fn archive_of_0_7_0_restores_each_of_its_times() {
-    let root = Release::V0_7_0.unpack_fixture();
+async fn restore_archive(release: Release) {
+    let root = release.unpack_fixture();
     let mut servers = cluster(&root.path().join("restored"));
     start_all(&mut servers).await;
     format_6_data::assert_archive(&servers[0], root.path()).await;
 }
 
+test_releases!(restore_backup: V0_4_0, V0_5_0, V0_6_0, V0_7_0, V0_8_0);
+
 async fn restore_backup(release: Release) {
-    let (root, mut expected) = unpack(release);
-    expected.remove(HINTED).unwrap();
+    let (root, expected) = unpack_for_restore(release);
     let mut servers = cluster(&root.path().join("restored"));
     start_all(&mut servers).await;
     for command in ["verify", "restore"] {
         run_cli(&servers[0], &format!("backup {command} {} --name backup", backup_url(root.path())));
     }
-    // A restore assigns new versions and write times.
+
+    assert_rewritten(release, &servers, &expected).await;
+    // The restore creates the caches, and each starts a generation of this cluster.
+    assert_caches(&servers, root.path(), &["generation"]).await;
+}
+
+test_releases!(import_export: V0_8_0);
+
+async fn import_export(release: Release) {
+    let (root, expected) = unpack_for_restore(release);
+    let mut servers = cluster(&root.path().join("restored"));
+    start_all(&mut servers).await;
+    export_data::import(&servers[0], root.path());
+
+    assert_rewritten(release, &servers, &expected).await;
+}
+
+/// Checks a cluster that has received a release's data as new writes, with new versions and write times.
+async fn assert_rewritten(release: Release, servers: &[Server], expected: &Responses) {
     let contents = |response: &Value| -> BTreeSet<String> {
         let siblings = response["siblings"].as_array().unwrap().iter();
         siblings.map(|sibling| json!(RESTORED_FIELDS.map(|field| &sibling[field])).to_string()).collect()
     };
-    for (key, (response, _)) in &expected {
+    for (key, (response, _)) in expected {
         assert_eq!(contents(&read(&servers[1], key, "quorum").await.0), contents(response), "{key}");
     }
-    // The restore creates the caches, and each starts a generation of this cluster.
-    assert_caches(&servers, root.path(), &["generation"]).await;
-    format_2_data::assert_values(&servers).await;
-    format_3_data::assert_values(&servers).await;
+
+    format_2_data::assert_values(servers).await;
+    format_3_data::assert_values(servers).await;
     if release.has_format_5() {
-        format_5_data::assert_indexes(&servers).await;
+        format_5_data::assert_indexes(servers).await;
     }
     if release.has_format_6() {
-        format_6_data::assert_array_index(&servers).await;
+        format_6_data::assert_array_index(servers).await;
     }
 }
 
-fn sample_value(n: usize) -> Vec<u8> {
+pub(crate) fn sample_value(n: usize) -> Vec<u8> {
     (0..=u8::MAX).rev().take(n * 5).collect()
-}
-
-/// Writes every kind of record to all replicas and returns the keys.
-async fn write_sample_records(server: &Server) -> Vec<String> {
-    run_cli(server, "bucket set latest mode=lww max_value=1000");
-    let mut keys: Vec<String> = (0..40).map(|n| format!("plain/key-{n}")).collect();
-    let special = ["plain/siblings", "plain/siblings", "latest/k", "latest/k", "plain/%FF%00", "plain/deleted"];
-    keys.extend(special.map(String::from));
-    for (n, key) in keys.iter().enumerate() {
-        let ttl = if n == 0 { "3650d" } else { "never" };
-        let put = request(server, Method::PUT, &format!("{key}?w=all&ttl={ttl}"))
-            .header("content-type", "application/x-sample")
-            .header("quorate-meta-number", n)
-            .header("idempotency-key", n);
-        send(put.body(sample_value(n))).await;
-    }
-    send(request(server, Method::DELETE, "plain/deleted?w=all")).await;
-    keys
-}
-
-#[tokio::test]
-#[ignore = "rewrites a fixture: scripts/test-upgrade --write-fixture 0.1.0"]
-async fn write_fixture_0_1_0() {
-    write_fixture(Release::V0_1_0).await;
-}
-
-#[tokio::test]
-#[ignore = "rewrites a fixture: scripts/test-upgrade --write-fixture 0.2.0"]
-async fn write_fixture_0_2_0() {
-    write_fixture(Release::V0_2_0).await;
-}
-
-#[tokio::test]
-#[ignore = "rewrites a fixture: scripts/test-upgrade --write-fixture 0.3.0"]
-async fn write_fixture_0_3_0() {
-    write_fixture(Release::V0_3_0).await;
-}
-
-#[tokio::test]
-#[ignore = "rewrites a fixture: scripts/test-upgrade --write-fixture 0.4.0"]
-async fn write_fixture_0_4_0() {
-    write_fixture(Release::V0_4_0).await;
-}
-
-#[tokio::test]
-#[ignore = "rewrites a fixture: scripts/test-upgrade --write-fixture 0.5.0"]
-async fn write_fixture_0_5_0() {
-    write_fixture(Release::V0_5_0).await;
-}
-
-#[tokio::test]
-#[ignore = "rewrites a fixture: scripts/test-upgrade --write-fixture 0.6.0"]
-async fn write_fixture_0_6_0() {
-    write_fixture(Release::V0_6_0).await;
-}
-
-#[tokio::test]
-#[ignore = "rewrites a fixture: scripts/test-upgrade --write-fixture 0.7.0"]
-async fn write_fixture_0_7_0() {
-    write_fixture(Release::V0_7_0).await;
-}
-
-async fn write_fixture(release: Release) {
-    let root = tempfile::tempdir().unwrap();
-    let mut servers = cluster_on_recorded_ports(release, root.path());
-    for server in &mut servers {
-        server.binary = release.binary();
-        if !release.has_format_2() {
-            server.flags.retain(|flag| !flag.contains("node.redis_listen"));
-        }
-    }
-    start_all(&mut servers).await;
-    let mut keys = write_sample_records(&servers[0]).await;
-    if release.has_caches_and_token_files() {
-        for (bucket, settings) in CACHES {
-            run_cli(&servers[0], &format!("bucket set {bucket} {settings} --timeout 10s"));
-            let reported = serde_json::to_vec(&bucket_settings(&servers[0], bucket).await).unwrap();
-            std::fs::write(root.path().join(format!("{bucket}.json")), reported).unwrap();
-        }
-        token_file::write(release, root.path());
-    }
-    if release.has_format_2() {
-        format_2_data::write(&servers[0], root.path()).await;
-        format_2_data::assert_values(&servers).await;
-    }
-    if release.has_format_5() {
-        format_5_data::write(&servers[0]).await;
-        format_5_data::compress(&servers);
-    }
-    if release.has_format_6() {
-        format_6_data::write(&servers[0], root.path()).await;
-    }
-    if release.has_format_3() {
-        format_3_data::write(&servers[0], root.path()).await;
-        format_3_data::assert_values(&servers).await;
-        run_cli(&servers[0], &format!("backup create {} --name backup", backup_url(root.path())));
-    }
-    run_cli(&servers[0], "snapshot create --name fixture");
-
-    assert!(servers[2].terminate().success());
-    servers[0].wait_until_up(2).await;
-    send(request(&servers[0], Method::PUT, HINTED).body("written while n3 was down")).await;
-    keys.push(HINTED.into());
-    let mut responses = Responses::new();
-    for key in keys {
-        responses.insert(key.clone(), read(&servers[0], &key, "quorum").await);
-    }
-    assert!(servers[1].terminate().success());
-    servers[0].kill();
-    if release == Release::V0_5_0 {
-        format_4_data::write(release, root.path()).await;
-    }
-
-    std::fs::write(root.path().join("responses.json"), serde_json::to_vec(&responses).unwrap()).unwrap();
-    let logs = ["--exclude=LOG*", "--exclude=n?.log"];
-    run(Command::new("tar").args(["-czf", &release.fixture()]).args(logs).arg("-C").arg(root.path()).arg("."));
 }

@@ -11,50 +11,25 @@ use crate::support::server::{Server, pause};
 use crate::{Release, api_request, run};
 
 /// Each token's name and rights.
-const TOKENS: [(&str, &str); 3] =
-    [("shop", "--read carts --write carts"), ("reports", "--read eu.*"), ("ops", "--admin --manage *")];
-const LIMITED_TOKEN: (&str, &str) = ("limited", "--read carts --max-rate 1");
+const TOKENS: [(&str, &str); 4] = [
+    ("shop", "--read carts --write carts"),
+    ("reports", "--read eu.*"),
+    ("ops", "--admin --manage *"),
+    ("limited", "--read carts --max-rate 1"),
+];
 
-/// Has a release write the file `tokens` in `root`, and each secret to `NAME.token`.
-pub(crate) fn write(release: Release, root: &Path) {
-    for (name, rights) in TOKENS.into_iter().chain(release.has_format_4().then_some(LIMITED_TOKEN)) {
-        let mut create = Command::new(release.binary());
+/// Has the previous release write the file `tokens` in `root`, and each secret to `NAME.token`.
+pub(crate) fn write(root: &Path) {
+    for (name, rights) in TOKENS {
+        let mut create = Command::new(Release::PREVIOUS.binary());
         create.args(["token", "create", name, "--file", "tokens"]).args(rights.split(' ')).current_dir(root);
         std::fs::write(root.join(format!("{name}.token")), run(&mut create)).unwrap();
     }
 }
 
-#[tokio::test]
-async fn token_file_of_0_2_0_grants_the_same_rights() {
-    assert_rights(Release::V0_2_0).await;
-}
+test_releases!(grant_the_same_rights: V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0, V0_7_0, V0_8_0);
 
-#[tokio::test]
-async fn token_file_of_0_3_0_grants_the_same_rights() {
-    assert_rights(Release::V0_3_0).await;
-}
-
-#[tokio::test]
-async fn token_file_of_0_4_0_grants_the_same_rights() {
-    assert_rights(Release::V0_4_0).await;
-}
-
-#[tokio::test]
-async fn token_file_of_0_5_0_grants_the_same_rights_and_rates() {
-    assert_rights(Release::V0_5_0).await;
-}
-
-#[tokio::test]
-async fn token_file_of_0_6_0_grants_the_same_rights_and_rates() {
-    assert_rights(Release::V0_6_0).await;
-}
-
-#[tokio::test]
-async fn token_file_of_0_7_0_grants_the_same_rights_and_rates() {
-    assert_rights(Release::V0_7_0).await;
-}
-
-async fn assert_rights(release: Release) {
+async fn grant_the_same_rights(release: Release) {
     let root = release.unpack_fixture();
     let mut server = Server::fresh(root.path(), "secured", &[]);
     server.set("node.access.tokens_file", root.path().join("tokens").to_str().unwrap());
@@ -90,15 +65,4 @@ async fn assert_rights(release: Release) {
         let secret = std::fs::read_to_string(root.path().join("limited.token")).unwrap();
         wait_for_refusal(api_request(&server, Method::GET, "kv/carts/anna").bearer_auth(secret.trim()), 429).await;
     }
-}
-
-#[test]
-#[ignore = "needs the released binary: scripts/test-upgrade"]
-fn rolling_upgrade_from_0_5_0_cannot_ignore_the_expiry_of_a_token() {
-    let root = tempfile::tempdir().unwrap();
-    let create = "token create app --file tokens --admin --expires-in 1h";
-    run(Command::new(env!("CARGO_BIN_EXE_quorate")).args(create.split(' ')).current_dir(&root));
-    let mut list = Command::new(Release::V0_5_0.binary());
-    let output = list.args(["token", "list", "--file", "tokens"]).current_dir(&root).output().unwrap();
-    assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("line 1"), "{output:?}");
 }

@@ -12,11 +12,11 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use quorate::ring::bootstrap::{
-    Bootstrap, BootstrapParams, BootstrapStep, DirectoryContents, ProbeAnswer, ProbeResult,
+use quorate::protocol::ring::bootstrap::{
+    Bootstrap, BootstrapParams, BootstrapStep, DirectoryContents, ProbeAnswer, ProbeResult, StartOptions,
 };
-use quorate::ring::{BucketSettings, Chain, Grid, Member};
-use quorate::types::{NodeId, StoreId};
+use quorate::protocol::ring::{BucketSettings, Chain, Grid, Member};
+use quorate::protocol::types::{NodeId, StoreId};
 
 /// An injected bug that disables one bootstrap rule.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -136,7 +136,8 @@ impl State {
             bootstrap_expect: Some(options.expect),
         };
         let directory = self.nodes[index].disk.clone().map_or(DirectoryContents::Fresh, DirectoryContents::Ring);
-        let (process, step) = Bootstrap::start(member(index, self.nodes[index].wiped), params, directory);
+        let (process, step) =
+            Bootstrap::start(member(index, self.nodes[index].wiped), params, directory, StartOptions::default());
         self.nodes[index].process = Some(process);
         self.nodes[index].boot += 1;
         self.take(options, index, step);

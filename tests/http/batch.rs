@@ -4,8 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::client::{Client, ClientConfig};
-use quorate::env::Env;
-use quorate::http::{Api, RequestLimits, ServeLimits, TcpSocket, client_router, serve};
 use quorate::kv::batch::{BatchResult, Operation, batch};
 use quorate::kv::mock::{MockKv, MockNode, MockRules, write_timeout};
 use quorate::kv::wire::{ENVELOPE_TYPE, to_base64};
@@ -13,9 +11,11 @@ use quorate::kv::{
     Error, ErrorCode, FloorToken, Kv as _, Lifetime, Outcome, ReadOptions, SiblingView, Value, WriteAnswer,
     WriteOptions,
 };
-use quorate::metrics::Metrics;
-use quorate::quorum::Level;
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::platform::env::Env;
+use quorate::platform::metrics::Metrics;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
+use quorate::server::http::{Api, Connections, RequestLimits, ServeLimits, TcpSocket, client_router, serve};
 use serde_json::{Value as Json, json};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -42,7 +42,7 @@ async fn server() -> Server {
     let address = listener.local_addr().unwrap();
     let socket = TcpSocket::new(listener, env.clone());
     let (limits, stop) = (ServeLimits::default(), CancellationToken::new());
-    env.tasks.spawn(serve(socket, client_router(api), limits, env.clone(), metrics.clone(), stop));
+    env.tasks.spawn(serve(socket, client_router(api), Connections::new(), limits, env.clone(), metrics.clone(), stop));
     Server { address, kv, metrics, env }
 }
 

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quorate::http::{Api, RequestLimits, ServeLimits, TcpSocket, client_router, serve};
 use quorate::node::Node;
+use quorate::server::http::{Api, Connections, RequestLimits, ServeLimits, TcpSocket, client_router, serve};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -23,13 +23,21 @@ pub(crate) struct Cluster {
 pub(crate) async fn three_nodes() -> Cluster {
     let (nodes, stop, mut addresses) = (embedded::cluster(3).await, CancellationToken::new(), Vec::new());
     for node in &nodes {
-        let (env, metrics) = (node.env().clone(), Arc::clone(node.metrics()));
+        let (env, metrics) = (node.env().clone(), node.metrics());
         let (kv, view) = (Arc::new(node.clone()), Arc::new(node.clone()));
         let api = Arc::new(Api::new(kv, view, metrics.clone(), env.clone(), RequestLimits::default()));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         addresses.push(listener.local_addr().unwrap());
         let socket = TcpSocket::new(listener, env.clone());
-        let served = serve(socket, client_router(api), ServeLimits::default(), env.clone(), metrics, stop.clone());
+        let served = serve(
+            socket,
+            client_router(api),
+            Connections::new(),
+            ServeLimits::default(),
+            env.clone(),
+            metrics,
+            stop.clone(),
+        );
         env.tasks.spawn(served);
     }
     Cluster { nodes, addresses, stop }

@@ -6,8 +6,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quorate::client::{Client, ClientConfig};
-use quorate::env::{Env, Tasks};
-use quorate::http::{Api, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve};
 use quorate::kv::admin::Status;
 use quorate::kv::admin::layouts::{CommitRequest, OperationView};
 use quorate::kv::batch::{BatchResult, Operation};
@@ -15,9 +13,13 @@ use quorate::kv::mock::{MockKv, MockNode, write_timeout};
 use quorate::kv::{
     ContextToken, Error, ErrorCode, Kv, Lifetime, Outcome, ReadOptions, ReplicaReport, Session, Value, WriteOptions,
 };
-use quorate::metrics::Metrics;
-use quorate::quorum::Level;
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::platform::env::{Env, Tasks};
+use quorate::platform::metrics::Metrics;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
+use quorate::server::http::{
+    Api, Connections, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -41,6 +43,7 @@ async fn node(tasks: &Tasks) -> Node {
         tasks.spawn(serve(
             socket,
             router,
+            Connections::new(),
             ServeLimits::default(),
             env.clone(),
             metrics.clone(),
@@ -127,7 +130,7 @@ async fn write_carries_its_age_after_an_attempt_that_may_have_applied() {
     let (url, ages) = failing(&tasks, vec![refused.clone(), write_timeout(), refused, too_old.clone(), too_old]).await;
     let client = client(vec![url], |config| config.max_attempts = 8);
     let options = WriteOptions { timeout: Duration::from_secs(30), ..WriteOptions::default() };
-    let delete = quorate::WriteRequest::delete(id(b"k")).with_options(options);
+    let delete = quorate::options::WriteRequest::delete(id(b"k")).with_options(options);
 
     let error = client.submit(delete.clone()).await.unwrap_err();
     assert_eq!((error.outcome, error.reason()), (Outcome::Unknown, Some(quorate::kv::ErrorReason::RetryTooOld)));
@@ -194,16 +197,14 @@ async fn every_error_round_trips_over_http() {
     let client = client(vec![node.url], |config| config.max_attempts = 1);
     for code in ErrorCode::ALL {
         for outcome in [Outcome::Applied, Outcome::NotApplied, Outcome::Unknown] {
-            let error = Error {
-                required: Some(2),
-                answered: Some(1),
-                n: Some(3),
-                layout: Some(7),
-                replicas: [ReplicaReport { node: "a".to_owned(), state: "timeout".to_owned() }].into(),
-                retry_after: Some(Duration::from_millis(1500)),
-                context: Some(Box::new(ContextToken("token".to_owned()))),
-                ..Error::new(code, outcome, "scripted")
-            };
+            let mut error = Error::new(code, outcome, "scripted");
+            error.required = Some(2);
+            error.answered = Some(1);
+            error.n = Some(3);
+            error.layout = Some(7);
+            error.replicas = [ReplicaReport { node: "a".to_owned(), state: "timeout".to_owned() }].into();
+            error.retry_after = Some(Duration::from_millis(1500));
+            error.context = Some(Box::new(ContextToken("token".to_owned())));
             node.kv.fail_next(error.clone());
             assert_eq!(client.put(id(b"k"), "v".into(), WriteOptions::default()).await, Err(error));
         }
@@ -296,7 +297,8 @@ async fn retries_report_the_least_certain_outcome_and_respect_the_deadline() {
     let error = client.put(id(b"k"), "v".into(), WriteOptions::default()).await.unwrap_err();
     assert_eq!((error.code, error.outcome), (ErrorCode::BadContext, Outcome::Unknown));
     // A Retry-After beyond the deadline fails immediately.
-    let later = Error { retry_after: Some(Duration::from_secs(3600)), ..Error::refused(ErrorCode::Overloaded, "full") };
+    let mut later = Error::refused(ErrorCode::Overloaded, "full");
+    later.retry_after = Some(Duration::from_secs(3600));
     node.kv.fail_next(later.clone());
     let lone = self::client(vec![node.url], |_| {});
     assert_eq!(lone.get(id(b"k"), ReadOptions::default()).await, Err(later));

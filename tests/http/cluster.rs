@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use quorate::client::{Client, ClientConfig};
-use quorate::http::{Api, RequestLimits, ServeLimits, TcpSocket, client_router, serve};
 use quorate::kv::{Kv, ReadOptions};
 use quorate::node::Node;
-use quorate::quorum::Level;
-use quorate::types::ObjectId;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::ObjectId;
+use quorate::server::http::{Api, Connections, RequestLimits, ServeLimits, TcpSocket, client_router, serve};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -26,13 +26,21 @@ struct Cluster {
 async fn three_nodes() -> Cluster {
     let (nodes, stop, mut addresses) = (embedded::cluster(3).await, CancellationToken::new(), Vec::new());
     for node in &nodes {
-        let (env, metrics) = (node.env().clone(), Arc::clone(node.metrics()));
+        let (env, metrics) = (node.env().clone(), node.metrics());
         let (kv, view) = (Arc::new(node.clone()), Arc::new(node.clone()));
         let api = Arc::new(Api::new(kv, view, metrics.clone(), env.clone(), RequestLimits::default()));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         addresses.push(listener.local_addr().unwrap());
         let socket = TcpSocket::new(listener, env.clone());
-        let served = serve(socket, client_router(api), ServeLimits::default(), env.clone(), metrics, stop.clone());
+        let served = serve(
+            socket,
+            client_router(api),
+            Connections::new(),
+            ServeLimits::default(),
+            env.clone(),
+            metrics,
+            stop.clone(),
+        );
         env.tasks.spawn(served);
     }
     Cluster { nodes, listeners: Listeners(addresses), stop }
@@ -125,7 +133,7 @@ async fn handle_reads_and_replaces_many_keys_with_a_result_for_each() {
     const MAX_VALUE: usize = 1 << 20;
     let cluster = three_nodes().await;
     let config = ClientConfig::new([format!("http://{}", cluster.listeners.round_robin(0))]);
-    let client = Client::new(config, quorate::env::Env::real()).unwrap();
+    let client = Client::new(config, quorate::platform::env::Env::real()).unwrap();
     for handle in [client.open_bucket("remote"), cluster.nodes[0].open_bucket("embedded")] {
         let handle = handle.unwrap().timeout(std::time::Duration::from_secs(30));
         let check = async move {

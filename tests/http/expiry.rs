@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorate::{BucketHandle, ObjectId, ReadOptions};
+use quorate::options::ReadOptions;
+use quorate::{BucketHandle, ObjectId};
 use serde_json::{Value, json};
 
 use crate::buckets::{Cluster, three_nodes};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::env::BoxFuture;
 use quorate::indexes::{IndexQuery, IndexSpec};
 use quorate::kv::{KeyPage, ListOptions, ListRange, RangePage, ReadOptions, WriteOptions};
+use quorate::platform::env::BoxFuture;
 use quorate::{
     Bucket, BucketHandle, Error, ErrorCode, HandleError, Key, Kv, MockKv, NearCache, ObjectId, ReadAnswer, WriteAnswer,
 };

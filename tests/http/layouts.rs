@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quorate::env::Env;
-use quorate::http::{Api, RequestLimits, ServeLimits, TcpSocket, admin_router, serve};
 use quorate::kv::mock::{MockDecision, MockKv, MockLayouts, MockNode, MockRules, member};
-use quorate::metrics::Metrics;
+use quorate::platform::env::Env;
+use quorate::platform::metrics::Metrics;
+use quorate::server::http::{Api, Connections, RequestLimits, ServeLimits, TcpSocket, admin_router, serve};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -27,7 +27,15 @@ async fn serving(layouts: Option<Arc<MockLayouts>>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let socket = TcpSocket::new(listener, env.clone());
-    env.tasks.spawn(serve(socket, admin_router(api, None), ServeLimits::default(), env.clone(), metrics, stop));
+    env.tasks.spawn(serve(
+        socket,
+        admin_router(api, None),
+        Connections::new(),
+        ServeLimits::default(),
+        env.clone(),
+        metrics,
+        stop,
+    ));
     address
 }
 

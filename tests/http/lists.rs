@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quorate::client::{Client, ClientConfig};
-use quorate::env::Env;
-use quorate::http::{Api, RequestLimits, ServeLimits, TcpSocket, client_router, serve};
 use quorate::kv::mock::{MockKv, MockNode};
 use quorate::kv::wire::{KeyDocument, TrailerLine};
 use quorate::kv::{Error, ErrorCode, KeyGap, Kv, ListOptions, Pages, ReplicaReport, WriteOptions};
-use quorate::metrics::Metrics;
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::platform::env::Env;
+use quorate::platform::metrics::Metrics;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
+use quorate::server::http::{Api, Connections, RequestLimits, ServeLimits, TcpSocket, client_router, serve};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -36,7 +36,15 @@ pub(crate) async fn listen(kv: Arc<dyn Kv>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (socket, stop) = (TcpSocket::new(listener, env.clone()), CancellationToken::new());
-    env.tasks.spawn(serve(socket, client_router(api), ServeLimits::default(), env.clone(), metrics, stop));
+    env.tasks.spawn(serve(
+        socket,
+        client_router(api),
+        Connections::new(),
+        ServeLimits::default(),
+        env.clone(),
+        metrics,
+        stop,
+    ));
     address
 }
 

@@ -4,13 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::env::Env;
-use quorate::http::{AdminToken, Api, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve};
 use quorate::kv::mock::{MockKv, MockNode, MockRules, write_timeout};
 use quorate::kv::wire::from_base64;
 use quorate::kv::{Error, ErrorCode, Outcome};
-use quorate::metrics::Metrics;
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::platform::env::Env;
+use quorate::platform::metrics::Metrics;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
+use quorate::server::http::{
+    AdminToken, Api, Connections, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -41,7 +43,7 @@ async fn server_with(limits: ServeLimits, node: MockNode, token: Option<AdminTok
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         addresses.push(listener.local_addr().unwrap());
         let socket = TcpSocket::new(listener, env.clone());
-        env.tasks.spawn(serve(socket, router, limits, env.clone(), metrics.clone(), stop.clone()));
+        env.tasks.spawn(serve(socket, router, Connections::new(), limits, env.clone(), metrics.clone(), stop.clone()));
     }
     Server { address: addresses[0], admin: addresses[1], kv, metrics, env, stop }
 }

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quorate::http::{Api, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve};
 use quorate::node::Node;
+use quorate::server::http::{
+    Api, Connections, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve,
+};
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -18,7 +20,7 @@ use crate::support::embedded;
 async fn cluster() -> (Vec<Node>, [SocketAddr; 2], CancellationToken) {
     let (nodes, stop) = (embedded::cluster(3).await, CancellationToken::new());
     let node = nodes[0].clone();
-    let (env, metrics) = (node.env().clone(), Arc::clone(node.metrics()));
+    let (env, metrics) = (node.env().clone(), node.metrics());
     let (kv, view) = (Arc::new(node.clone()), Arc::new(node));
     let api = Arc::new(Api::new(kv, view, metrics.clone(), env.clone(), RequestLimits::default()));
     let mut addresses = Vec::new();
@@ -26,7 +28,15 @@ async fn cluster() -> (Vec<Node>, [SocketAddr; 2], CancellationToken) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         addresses.push(listener.local_addr().unwrap());
         let socket = TcpSocket::new(listener, env.clone());
-        let served = serve(socket, router, ServeLimits::default(), env.clone(), metrics.clone(), stop.clone());
+        let served = serve(
+            socket,
+            router,
+            Connections::new(),
+            ServeLimits::default(),
+            env.clone(),
+            metrics.clone(),
+            stop.clone(),
+        );
         env.tasks.spawn(served);
     }
     (nodes, addresses.try_into().unwrap(), stop)

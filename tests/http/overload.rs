@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorate::env::{BoxFuture, Clock, Env};
-use quorate::http::{Api, RequestLimits, ServeLimits, TcpSocket, client_router, connections_within_files, serve};
 use quorate::kv::mock::{MockKv, MockNode};
-use quorate::metrics::Metrics;
-use quorate::types::{Mono, Wall};
+use quorate::platform::env::{BoxFuture, Clock, Env};
+use quorate::platform::metrics::Metrics;
+use quorate::protocol::types::{Mono, Wall};
+use quorate::server::http::{
+    Api, Connections, RequestLimits, ServeLimits, TcpSocket, client_router, connections_within_files, serve,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -33,7 +35,7 @@ async fn server_of(node: MockNode, env: Env, limits: ServeLimits, requests: Requ
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (socket, stop) = (TcpSocket::new(listener, env.clone()), CancellationToken::new());
-    env.tasks.spawn(serve(socket, client_router(api), limits, env.clone(), metrics.clone(), stop));
+    env.tasks.spawn(serve(socket, client_router(api), Connections::new(), limits, env.clone(), metrics.clone(), stop));
     Server { address, metrics }
 }
 

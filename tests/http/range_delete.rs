@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use quorate::env::BoxFuture;
 use quorate::kv::mock::write_timeout;
 use quorate::kv::{KeyPage, ListOptions, ReadOptions, WriteOptions};
+use quorate::platform::env::BoxFuture;
 use quorate::{
     Bucket, Error, ErrorCode, Key, Kv, Level, MockKv, NearCache, ObjectId, Outcome, ReadAnswer, Value, WriteAnswer,
 };

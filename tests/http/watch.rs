@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::env::Env;
+use quorate::changes::ChangeCursor;
 use quorate::errors::ErrorReason;
-use quorate::http::{Api, RequestLimits, ServeLimits, TcpSocket, client_router, serve};
 use quorate::kv::mock::{MockKv, MockNode};
-use quorate::metrics::Metrics;
-use quorate::{BucketHandle, ChangeCursor, ChangeOptions, Client, HandleError, Level, NearCache, Node};
+use quorate::platform::env::Env;
+use quorate::platform::metrics::Metrics;
+use quorate::server::http::{Api, Connections, RequestLimits, ServeLimits, TcpSocket, client_router, serve};
+use quorate::{BucketHandle, ChangeOptions, Client, HandleError, Level, NearCache, Node};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -57,7 +58,7 @@ async fn get(node: &Node, query: &str, etag: Option<&str>) -> Response {
 /// Runs `change` once a read with this `If-None-Match` is waiting, and returns the response.
 async fn wait_during(node: &Node, etag: Option<&str>, change: impl Future<Output = ()>) -> Response {
     let change = async {
-        until("the read waits", async || metric(node.metrics(), "watch_waiting") == 1).await;
+        until("the read waits", async || metric(&node.metrics(), "watch_waiting") == 1).await;
         change.await;
     };
     tokio::time::timeout(TIMEOUT, async { tokio::join!(get(node, "wait=5m", etag), change).0 }).await.unwrap()
@@ -72,10 +73,10 @@ async fn client_that_hangs_up_frees_the_slot_of_its_wait() {
     for ((target, gauge), pipelined) in waits.into_iter().flat_map(|wait| [(wait, ""), (wait, "GET / HTTP/1.1\r\n")]) {
         let mut socket = TcpStream::connect(address(&nodes[0])).await.unwrap();
         socket.write_all(format!("GET {target} HTTP/1.1\r\nhost: x\r\n\r\n").as_bytes()).await.unwrap();
-        until("the request waits", async || metric(nodes[0].metrics(), gauge) == 1).await;
+        until("the request waits", async || metric(&nodes[0].metrics(), gauge) == 1).await;
         socket.write_all(pipelined.as_bytes()).await.unwrap();
         drop(socket);
-        until("the slot is free", async || metric(nodes[0].metrics(), gauge) == 0).await;
+        until("the slot is free", async || metric(&nodes[0].metrics(), gauge) == 0).await;
     }
     embedded::stop(nodes).await;
 }
@@ -140,8 +141,9 @@ async fn streams_and_near_caches_of_a_client_follow_other_writers_and_outlast_th
             };
             until("the near cache has the value", is_hit).await;
         }
-        let has_value =
-            |change: &quorate::Change| change.values.as_ref().unwrap()[0].value.as_ref().unwrap().bytes == value;
+        let has_value = |change: &quorate::changes::Change| {
+            change.values.as_ref().unwrap()[0].value.as_ref().unwrap().bytes == value
+        };
         while !pages.next().await.unwrap().unwrap().changes.iter().any(has_value) {}
     }
     assert!(near.stats().invalidations > 0);
@@ -153,13 +155,13 @@ async fn dropping_a_near_cache_ends_its_subscription() {
     let nodes = cluster(1).await;
     let near = NearCache::new(nodes[0].clone(), 1 << 20, Duration::MAX);
     near.open_bucket("b").unwrap().read_level(Level::One).timeout(TIMEOUT / 2).get("k").await.unwrap();
-    until("it polls", async || metric(nodes[0].metrics(), "watch_waiting") == 1).await;
+    until("it polls", async || metric(&nodes[0].metrics(), "watch_waiting") == 1).await;
     drop(near);
-    until("it stops", async || metric(nodes[0].metrics(), "watch_waiting") == 0).await;
+    until("it stops", async || metric(&nodes[0].metrics(), "watch_waiting") == 0).await;
     embedded::stop(nodes).await;
 }
 
-/// A server over a mock, whose bucket `b` has a feed. Like an older release, it cannot wait for keys.
+/// A server over a mock, whose bucket `b` has a feed. The mock has no watches, so the server cannot wait for keys.
 struct MockServer {
     address: SocketAddr,
     kv: Arc<MockKv>,
@@ -179,7 +181,7 @@ impl MockServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, routes) = (listener.local_addr().unwrap(), client_router(Arc::new(api)));
         let (socket, stop) = (TcpSocket::new(listener, env.clone()), CancellationToken::new());
-        env.tasks.spawn(serve(socket, routes, limits, env.clone(), metrics.clone(), stop));
+        env.tasks.spawn(serve(socket, routes, Connections::new(), limits, env.clone(), metrics.clone(), stop));
         let bucket = kv.open_bucket("b").unwrap();
         bucket.configure(json!({"changes": true})).await.unwrap();
         Self { address, kv, bucket, metrics }
@@ -320,7 +322,10 @@ async fn waiting_request_leaves_a_frozen_endpoint_even_without_routing() {
 struct WithoutSettings(Client);
 
 mod without_settings {
-    use quorate::env::BoxFuture;
+    use quorate::changes::WatchKv;
+    use quorate::listing::{KeyPage, ListOptions};
+    use quorate::options::{ReadOptions, WriteOptions};
+    use quorate::platform::env::BoxFuture;
     use quorate::*;
 
     impl Kv for super::WithoutSettings {
@@ -358,9 +363,9 @@ async fn stream_that_is_not_read_holds_one_page_and_blocks_no_writer() {
         bucket.put(&key.to_string(), vec![0xff; VALUE_BYTES]).await.unwrap();
     }
     // All 40 MiB are written. The node has fetched only what fills the socket's buffers, and one page.
-    let fetched = metric(metrics, "changes_events_total");
+    let fetched = metric(&metrics, "changes_events_total");
     assert!(fetched < KEYS as u64 / 4, "{fetched} changes were fetched");
-    assert!(metric(metrics, "response_bytes") < 8 * VALUE_BYTES as u64);
+    assert!(metric(&metrics, "response_bytes") < 8 * VALUE_BYTES as u64);
     let mut keys = std::collections::BTreeSet::new();
     while keys.len() < fetched as usize + 4 {
         let line = next_line(&mut body).await;

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::client::{Client, ClientConfig};
-use quorate::env::Env;
-use quorate::http::{Api, RequestLimits, ServeLimits, TcpSocket, admin_router, serve};
 use quorate::kv::ErrorCode;
 use quorate::kv::admin::layouts::{CommitRequest, PlanRequest};
 use quorate::kv::admin::{
     HealthWarning, LayoutAdmin as _, NodeView as _, RepairRequest, WorkerAdmin as _, WorkerCommand,
 };
 use quorate::node::Node;
+use quorate::platform::env::Env;
+use quorate::server::http::{Api, Connections, RequestLimits, ServeLimits, TcpSocket, admin_router, serve};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -33,13 +33,21 @@ const WORKERS: [&str; 10] = [
 ];
 
 async fn admin_of(node: &Node, stop: &CancellationToken) -> SocketAddr {
-    let (env, metrics) = (node.env().clone(), Arc::clone(node.metrics()));
+    let (env, metrics) = (node.env().clone(), node.metrics());
     let (kv, view) = (Arc::new(node.clone()), Arc::new(node.clone()));
     let api = Arc::new(Api::new(kv, view, metrics.clone(), env.clone(), RequestLimits::default()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let socket = TcpSocket::new(listener, env.clone());
-    let served = serve(socket, admin_router(api, None), ServeLimits::default(), env.clone(), metrics, stop.clone());
+    let served = serve(
+        socket,
+        admin_router(api, None),
+        Connections::new(),
+        ServeLimits::default(),
+        env.clone(),
+        metrics,
+        stop.clone(),
+    );
     env.tasks.spawn(served);
     address
 }

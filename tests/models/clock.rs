@@ -1,8 +1,8 @@
 //! Checks the clock lease: a restarted node never repeats a timestamp, however the wall clock moves. No dot is
 //! therefore issued twice, even for keys that are no longer stored.
 
-use quorate::causality::{NodeClock, TimestampLease};
-use quorate::types::{Stamp, Wall};
+use quorate::protocol::causality::{NodeClock, TimestampLease};
+use quorate::protocol::types::{Stamp, Wall};
 
 use super::explore::{Model, assert_finds_bug, assert_safe};
 

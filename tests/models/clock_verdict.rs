@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use quorate::causality::ClockSample;
-use quorate::causality::clock_verdict::{ClockEvidence, ClockVerdict};
+use quorate::protocol::causality::ClockSample;
+use quorate::protocol::causality::clock_verdict::{ClockEvidence, ClockVerdict};
 
 use crate::explore::{Model, assert_finds_bug, assert_safe};
 

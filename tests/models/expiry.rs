@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use quorate::causality::{
+use quorate::protocol::causality::{
     Dot, Horizon, MergeRules, Object, Payload, Supersedes, VersionVector, Write, decode_object, encode_object, write,
 };
-use quorate::types::{ActorId, Stamp, Wall};
+use quorate::protocol::types::{ActorId, Stamp, Wall};
 
 use super::explore::{Model, QUICK_STATES, assert_finds_bug, assert_safe, quick_or_full};
 

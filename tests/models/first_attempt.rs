@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::causality::{Fingerprint, MergeRules, Object, Payload, RequestId, Supersedes, Write, write};
-use quorate::types::{ActorId, Stamp, Wall};
+use quorate::protocol::causality::{Fingerprint, MergeRules, Object, Payload, RequestId, Supersedes, Write, write};
+use quorate::protocol::types::{ActorId, Stamp, Wall};
 
 use super::explore::{Model, Shared, assert_finds_bug, assert_safe};
 

@@ -10,8 +10,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate::membership::{GossipEvent, GossipView, Name, ProcessRun, next_generation};
-use quorate::types::{Mono, NodeId};
+use quorate::protocol::membership::{GossipEvent, GossipView, Name, ProcessRun, next_generation};
+use quorate::protocol::types::{Mono, NodeId};
 
 use super::explore::{Model, Shared, assert_finds_bug, assert_safe};
 

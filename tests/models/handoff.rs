@@ -2,8 +2,8 @@
 //! owner that has newer data, cannot read its copy, or has collected the tombstone. There are two owners and one hint.
 
 use bytes::Bytes;
-use quorate::causality::{MergeRules, Object, Payload, Supersedes, Write, write};
-use quorate::types::{ActorId, Stamp, Wall};
+use quorate::protocol::causality::{MergeRules, Object, Payload, Supersedes, Write, write};
+use quorate::protocol::types::{ActorId, Stamp, Wall};
 
 use super::explore::{Model, Shared, assert_finds_bug, assert_safe};
 

@@ -1,5 +1,5 @@
 //! Model checks that explore the interleavings of a few nodes, within small bounds. Most models call the real code in
-//! `quorate::causality`, `paxos`, `membership` and `ring`. Each model can also disable its rules one at a time and must
+//! `quorate::protocol::causality`, `paxos`, `membership` and `ring`. Each model can also disable its rules one at a time and must
 //! then find a violation, which shows that the check is effective.
 //!
 //! By default, large models use reduced bounds or stop after `explore::QUICK_STATES` states. `QUORATE_FULL=1` runs them

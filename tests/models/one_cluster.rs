@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use quorate::ring::replacement::{Claim, Founder};
-use quorate::types::{ClusterId, Wall};
+use quorate::protocol::ring::replacement::{Claim, Founder};
+use quorate::protocol::types::{ClusterId, Wall};
 
 use crate::explore::{Model, assert_finds_bug, assert_safe};
 

@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate::paxos::{
+use quorate::protocol::paxos::{
     Acceptor, AcceptorStep, Ballot, DecisionId, Electorate, Outcome, Proposer, ProposerStep, Record, Reply, Request,
     Value, ValueHash,
 };
-use quorate::types::{NodeId, StoreId};
+use quorate::protocol::types::{NodeId, StoreId};
 
 use super::explore::{Model, Shared, assert_finds_bug, assert_safe};
 

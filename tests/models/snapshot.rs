@@ -1,4 +1,4 @@
-//! Model of a cluster snapshot round (`quorate::snapshot`), with two owners and a hint holder. One value may be
+//! Model of a cluster snapshot round (`quorate::protocol::snapshot`), with two owners and a hint holder. One value may be
 //! written, deleted and garbage-collected, and a layout change may remove the second owner. Members may restart or
 //! abandon the round, and the driver may die.
 //!
@@ -7,8 +7,10 @@
 
 use std::collections::BTreeSet;
 
-use quorate::snapshot::{SnapshotDriver, SnapshotParticipant, SnapshotRoundId, SnapshotStep, SnapshotStepStatus};
-use quorate::types::StoreId;
+use quorate::protocol::snapshot::{
+    SnapshotDriver, SnapshotParticipant, SnapshotRoundId, SnapshotStep, SnapshotStepStatus,
+};
+use quorate::protocol::types::StoreId;
 
 use super::explore::{Model, assert_finds_bug, assert_safe};
 

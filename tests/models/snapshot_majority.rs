@@ -6,8 +6,8 @@
 //!
 //! The model fails without rule 1, the releases of rule 3, or rule 4 of `docs/internals/backups.md`.
 
-use quorate::snapshot::{SnapshotDriver, SnapshotParticipant, SnapshotRoundId, SnapshotStep};
-use quorate::types::StoreId;
+use quorate::protocol::snapshot::{SnapshotDriver, SnapshotParticipant, SnapshotRoundId, SnapshotStep};
+use quorate::protocol::types::StoreId;
 
 use super::explore::{Model, assert_finds_bug, assert_safe};
 

@@ -4,8 +4,8 @@
 //! Three owners, W = 2, R = 2. Writes are blind, so every read quorum must return every acknowledged write.
 
 use bytes::Bytes;
-use quorate::causality::{MergeRules, Object, Payload, Supersedes, Write, write};
-use quorate::types::{ActorId, Stamp, Wall};
+use quorate::protocol::causality::{MergeRules, Object, Payload, Supersedes, Write, write};
+use quorate::protocol::types::{ActorId, Stamp, Wall};
 
 use super::explore::{Model, Shared, assert_finds_bug, assert_safe};
 

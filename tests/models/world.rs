@@ -6,11 +6,11 @@
 //! as acknowledged once it is stored on node 1, which never loses its disk.
 
 use bytes::Bytes;
-use quorate::causality::{
+use quorate::protocol::causality::{
     Horizon, MergeRules, Object, Payload, PeerRunRecord, PreviousRun, StartupDecision, Supersedes, VersionVector,
     Write, on_start, rollback_proof, write,
 };
-use quorate::types::{ActorId, Stamp, Wall};
+use quorate::protocol::types::{ActorId, Stamp, Wall};
 
 use super::explore::{Model, Shared};
 

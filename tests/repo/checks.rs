@@ -159,7 +159,6 @@ fn every_metric_is_set_somewhere() {
     assert!(dead.is_empty(), "no code updates {dead:?}");
 }
 
-#[cfg(feature = "cli")]
 #[test]
 fn configuration_files_are_toml() {
     for name in names_in("config").into_iter().filter(|name| name.ends_with(".toml")) {
@@ -179,16 +178,6 @@ fn dockerfile_copies_existing_files() {
             assert!(sent.lines().any(|line| line == format!("!{source}")), ".dockerignore keeps {source} out");
         }
     }
-}
-
-/// A released constant can never be removed, and only tests use these.
-#[test]
-fn new_injected_bugs_are_in_the_unstable_module() {
-    let released: String = files("tests/compat", ".rs").iter().map(|path| read(path)).collect();
-    let source = read("src/platform/env/bugs.rs");
-    let names = source.lines().filter_map(|line| Some(line.strip_prefix("pub const ")?.split_once(':')?.0));
-    let (old, new): (Vec<_>, Vec<_>) = names.partition(|name| released.contains(&format!("q::env::bugs::{name} as _")));
-    assert!(!old.is_empty() && new.is_empty(), "move {new:?} to src/platform/env/unstable.rs");
 }
 
 /// A wrapper that omits a method compiles, and rejects the requests that its source would serve.
@@ -212,16 +201,11 @@ fn every_kv_wrapper_must_implement_every_method() {
 
 /// Returns the names of the dependencies in `Cargo.toml`.
 fn dependencies() -> BTreeSet<String> {
-    let mut inside = false;
-    let mut found = BTreeSet::new();
-    for line in read("Cargo.toml").lines() {
-        if line.starts_with('[') {
-            inside = line.ends_with("dependencies]");
-        } else if let Some((name, _)) = line.split_once('=').filter(|_| inside) {
-            found.insert(name.trim().split('.').next().unwrap().to_owned());
-        }
-    }
-    found
+    let manifest: toml::Table = toml::from_str(&read("Cargo.toml")).unwrap();
+    let targets = manifest.get("target").and_then(toml::Value::as_table).into_iter().flat_map(toml::Table::values);
+    let sections = targets.filter_map(toml::Value::as_table).chain([&manifest]).flatten();
+    let lists = sections.filter(|(name, _)| name.ends_with("dependencies"));
+    lists.flat_map(|(_, list)| list.as_table().unwrap().keys().cloned()).collect()
 }
 
 #[test]
@@ -245,13 +229,10 @@ const ONE_VERSION: &[&str] =
 
 #[test]
 fn lock_file_has_only_registry_crates_and_no_harmful_duplicates() {
-    let lock = read("Cargo.lock");
+    let lock: toml::Table = toml::from_str(&read("Cargo.lock")).unwrap();
     let mut versions: BTreeMap<&str, usize> = BTreeMap::new();
-    for package in lock.split("[[package]]").skip(1) {
-        let field = |name: &str| {
-            let line = package.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(" = "));
-            line.map(|value| value.trim_matches('"'))
-        };
+    for package in lock["package"].as_array().unwrap() {
+        let field = |name: &str| package.get(name).and_then(toml::Value::as_str);
         let name = field("name").unwrap();
         *versions.entry(name).or_default() += 1;
         // Git and path dependencies are forbidden. Only this package has no source.

@@ -58,16 +58,19 @@ fn files(dir: &str, ending: &str) -> Vec<String> {
 }
 
 /// Returns `section.key` for every setting in a configuration file, including commented-out `#key = ...` lines.
-fn settings(toml: &str) -> BTreeSet<String> {
-    let mut section = String::new();
+fn settings(text: &str) -> BTreeSet<String> {
+    let is_setting = |rest: &&str| rest.starts_with(|c: char| c.is_ascii_lowercase());
+    let lines: Vec<_> = text.lines().map(|line| line.strip_prefix('#').filter(is_setting).unwrap_or(line)).collect();
+    leaf_keys(&toml::from_str(&lines.join("\n")).unwrap_or_else(|error| panic!("{error}")))
+}
+
+/// Returns the dotted path of every value in `table`.
+fn leaf_keys(table: &toml::Table) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    for line in toml.lines() {
-        if let Some(name) = line.strip_prefix('[') {
-            section = name.trim_end_matches(']').to_owned();
-        } else if let Some((key, _)) = line.trim_start_matches('#').split_once(" = ")
-            && key.chars().all(|c| c.is_ascii_lowercase() || matches!(c, '_' | '.'))
-        {
-            found.insert(format!("{section}.{key}"));
+    for (name, value) in table {
+        match value.as_table() {
+            Some(inner) => found.extend(leaf_keys(inner).iter().map(|key| format!("{name}.{key}"))),
+            None => found.extend([name.clone()]),
         }
     }
     found

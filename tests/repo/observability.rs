@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate::metrics::Metrics;
+use quorate::platform::metrics::Metrics;
 use serde_json::Value;
 
 use crate::tools::{output_text, tool};

@@ -35,7 +35,7 @@ fn listen_ports(node: &toml::Value) -> [u16; 4] {
 
 /// Asserts that the admin listener serves `path` without a token.
 fn assert_health_route(path: &str) {
-    let document: Value = serde_json::from_slice(&quorate::http::openapi::admin()).unwrap();
+    let document: Value = serde_json::from_slice(&quorate::server::http::openapi::admin()).unwrap();
     let (route, query) = path.split_once('?').unwrap_or((path, ""));
     let operation = &document["paths"][route]["get"];
     // Probes ignore unknown parameters, so a misspelled one would go unnoticed.

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
-use quorate::http::openapi;
-use quorate::metrics::Metrics;
+use quorate::platform::metrics::Metrics;
+use quorate::server::http::openapi;
 use serde_json::Value;
 
 use crate::tools::variable;
@@ -294,6 +294,6 @@ fn http_reference_is_up_to_date() {
 fn redis_reference_is_up_to_date() {
     let page = read("docs/reference/redis.md");
     let (introduction, _) = page.split_once("<!-- Generated").expect("the page marks the start of its tables");
-    let text = format!("{introduction}{}{}", note("the command table"), quorate::redis_reference_tables());
+    let text = format!("{introduction}{}{}", note("the command table"), quorate::datatypes::redis::reference_tables());
     assert_page_is_current("reference/redis.md", &text);
 }

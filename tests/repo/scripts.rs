@@ -4,19 +4,10 @@ use std::process::Command;
 
 use crate::{files, read, root};
 
-/// Paths that releases documented, each with the command that replaces it. All are relative to `scripts/`.
-const RELEASED_PATHS: [(&str, &str); 5] = [
-    ("build-dist", "build dist"),
-    ("deb", "build deb"),
-    ("test-examples", "test examples"),
-    ("test-packages", "test packages"),
-    ("test-upgrade", "test upgrade"),
-];
-
-/// Returns the paths of the scripts below `scripts/`, without libraries and released aliases.
+/// Returns the paths of the scripts below `scripts/`, without libraries.
 fn scripts() -> Vec<String> {
     let paths = files("scripts", "").into_iter().map(|path| path.replacen("scripts/", "", 1));
-    paths.filter(|path| !path.ends_with(".sh") && RELEASED_PATHS.iter().all(|(old, _)| old != path)).collect()
+    paths.filter(|path| !path.ends_with(".sh")).collect()
 }
 
 /// Returns the command that reaches a script, such as `test upgrade` for `suites/upgrade`.
@@ -49,13 +40,6 @@ fn top_scripts_list_and_reach_the_grouped_ones() {
         assert_eq!(help(&command), help(&path), "scripts/{command} does not reach {path}");
         let list = help(top);
         assert!(list.contains(&command) || list.contains(&format!("\n  {name} ")), "{top} --help omits {name}");
-    }
-}
-
-#[test]
-fn released_paths_reach_their_scripts() {
-    for (path, command) in RELEASED_PATHS {
-        assert_eq!(help(path), help(command), "{path}");
     }
 }
 

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use quorate::env::bugs;
 use quorate::kv::ErrorCode;
 use quorate::kv::admin::NodeView as _;
 use quorate::kv::admin::layouts::{CommitRequest, ForceRequest, LayoutAdmin as _, PlanRequest};
+use quorate::platform::env::bugs;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::disk::SimDisk;
 use quorate::sim::net::CrashKind;

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::cluster::JoinState;
+use quorate::dynamo::cluster::JoinState;
+use quorate::dynamo::replica::WriteBlockReason;
 use quorate::kv::admin::NodeView as _;
 use quorate::kv::{ReadOptions, WriteOptions};
-use quorate::replica::WriteBlockReason;
+use quorate::platform::storage::memory::DiskImage;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time;
-use quorate::storage::memory::DiskImage;
-use quorate::types::{Bucket, Key, ObjectId};
 
 use crate::sweep::scenario_seeds;
 

@@ -5,19 +5,19 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::env::bugs;
+use quorate::dynamo::repair::{Repaired, Scope};
 use quorate::kv::admin::{NodeView as _, RepairAdmin as _, RepairRequest, RepairView, WorkerAdmin as _, WorkerCommand};
 use quorate::kv::{ErrorCode, Lifetime, ReadOptions, RepairMode, WriteOptions};
-use quorate::metrics::RepairMetrics;
-use quorate::quorum::Level;
-use quorate::repair::{Repaired, Scope};
+use quorate::platform::env::bugs;
+use quorate::platform::metrics::RepairMetrics;
+use quorate::platform::storage::Durability;
+use quorate::platform::transport::messages::ReplyBody;
+use quorate::platform::transport::messages::merkle::RootsCompared;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId, PartitionId};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::{self, SimTime};
-use quorate::storage::Durability;
-use quorate::transport::messages::ReplyBody;
-use quorate::transport::messages::merkle::RootsCompared;
-use quorate::types::{Bucket, Key, ObjectId, PartitionId};
 
 use crate::reply_rewriting::rewrite_replies;
 use crate::sweep::{quick_or_full, scenario_seeds};
@@ -228,9 +228,9 @@ fn manual_repair_reports_progress_and_respects_bucket_scope() {
         time.sleep(MINUTE).await;
         // Make the replica lose its data silently.
         let lost = cluster.node(2).unwrap();
-        lost.replica().renew_ownership_ids((0..16).map(PartitionId).collect()).await.unwrap();
+        lost.replica().upkeep().renew_ownership_ids((0..16).map(PartitionId).collect()).await.unwrap();
         for partition in (0..16).map(PartitionId) {
-            lost.replica().forget(partition, std::sync::Arc::new(|_: &Bucket| true)).await.unwrap();
+            lost.replica().upkeep().forget(partition, std::sync::Arc::new(|_: &Bucket| true)).await.unwrap();
         }
         let dry = RepairRequest { dry_run: true, once: true, ..RepairRequest::default() };
         let all = repair_on_all_nodes(&cluster, &dry).await;

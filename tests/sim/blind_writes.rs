@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use futures_util::future::join_all;
+use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::RequestBody;
-use quorate::{Error, Level, Outcome, ReadOptions, WriteAnswer, WriteOptions, WriteRequest};
+use quorate::{Error, Level, Outcome, WriteAnswer};
 use serde_json::json;
 use tokio::sync::Mutex;
 

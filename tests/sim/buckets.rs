@@ -6,19 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::cluster::ProposalOutcome;
+use quorate::dynamo::cluster::ProposalOutcome;
+use quorate::dynamo::repair::Scope;
+use quorate::dynamo::replica::name_of;
 use quorate::kv::admin::{
     BucketAdmin as _, BucketSpec, BucketView, NodeView as _, Precondition, WorkerAdmin as _, WorkerCommand,
 };
 use quorate::kv::{Error, ErrorCode, Outcome, ReadAnswer, ReadOptions, WriteOptions};
-use quorate::quorum::Level;
-use quorate::repair::Scope;
-use quorate::replica::name_of;
-use quorate::ring::change;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::ring::change;
+use quorate::protocol::types::{Bucket, Key, ObjectId, PartitionId};
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::net::{CrashKind, Link};
 use quorate::sim::time::{self, SimTime};
-use quorate::types::{Bucket, Key, ObjectId, PartitionId};
 use serde_json::{Value, json};
 
 use crate::sweep::scenario_seeds;
@@ -479,9 +479,9 @@ fn anti_entropy_covers_keys_written_under_different_n() {
         let owner = (0..5).find(|at| !cluster.audit(*at).records.is_empty()).unwrap();
         let loses = cluster.node(owner).unwrap();
         // Make the replica lose its data silently.
-        loses.replica().renew_ownership_ids((0..16).map(PartitionId).collect()).await.unwrap();
+        loses.replica().upkeep().renew_ownership_ids((0..16).map(PartitionId).collect()).await.unwrap();
         for partition in (0..16).map(PartitionId) {
-            loses.replica().forget(partition, Arc::new(|_: &Bucket| true)).await.unwrap();
+            loses.replica().upkeep().forget(partition, Arc::new(|_: &Bucket| true)).await.unwrap();
         }
         assert!(held_by(2), "{:?}", copies(&cluster));
         time.sleep(15 * SECOND).await;

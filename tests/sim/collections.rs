@@ -8,15 +8,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::{Entropy, Tasks, rare_paths, unstable};
 use quorate::node::unstable::{count_pages, redis_port};
+use quorate::platform::env::{Entropy, Tasks, rare_paths, unstable};
+use quorate::platform::storage::Durability;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::drive::{Options, RunScenario};
 use quorate::sim::faults::{Schedule, SimFaultKind};
 use quorate::sim::layouts::{ChurnFocus, churn};
 use quorate::sim::net::CrashKind;
 use quorate::sim::rollbacks::RollbackLog;
-use quorate::storage::Durability;
 use quorate::{Bucket, Kv};
 use serde_json::json;
 use tokio::io::BufReader;

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::causality::decode_object;
-use quorate::env::bugs;
 use quorate::kv::admin::{BucketAdmin as _, NodeView as _, Precondition, WorkerAdmin as _, WorkerCommand};
 use quorate::kv::{ErrorCode, ReadOptions, RepairMode, WriteOptions};
-use quorate::quorum::Level;
+use quorate::platform::env::bugs;
+use quorate::protocol::causality::decode_object;
+use quorate::protocol::quorum::Level;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::SimTime;

@@ -19,9 +19,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join;
-use quorate::cluster::JoinState;
-use quorate::env::{BoxFuture, Entropy, bugs};
+use quorate::dynamo::cluster::JoinState;
 use quorate::kv::admin::NodeView as _;
+use quorate::platform::env::{BoxFuture, Entropy, bugs};
+use quorate::platform::storage::{Batch, Committed, Durability, Entry, Keyspace, Storage, StorageError};
+use quorate::platform::transport::messages::{LastRunRequest, RefusalCode, Reply, ReplyBody, Request, RequestBody};
+use quorate::platform::transport::{CallError, CallResponse, Handler, Hello, Transport};
+use quorate::protocol::types::StoreId;
 use quorate::sim::check::{Violation, lost, mono, overlap, session};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::drive::{Options, run, runner};
@@ -30,10 +34,6 @@ use quorate::sim::finish::finish_without;
 use quorate::sim::net::{CrashKind, Link};
 use quorate::sim::time::{self, SimTime};
 use quorate::sim::workload::{Action, Runner, Step};
-use quorate::storage::{Batch, Committed, Durability, Entry, Keyspace, Storage, StorageError};
-use quorate::transport::messages::{LastRunRequest, RefusalCode, Reply, ReplyBody, Request, RequestBody};
-use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
-use quorate::types::StoreId;
 
 use crate::sweep::scenario_seeds;
 

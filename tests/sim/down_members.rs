@@ -4,20 +4,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::cluster::LayoutSnapshot;
+use quorate::dynamo::cluster::LayoutSnapshot;
 use quorate::kv::admin::BucketAdmin as _;
 use quorate::kv::admin::layouts::{CommitRequest, LayoutAdmin as _, PlanRequest};
 use quorate::kv::{ReadOptions, WriteOptions};
-use quorate::ring::Layout;
-use quorate::ring::auto::idle_members;
-use quorate::ring::live::replicas_of;
+use quorate::platform::storage::Durability;
+use quorate::platform::transport::messages::RequestBody;
+use quorate::platform::transport::messages::gc::GcRequestStep;
+use quorate::protocol::ring::Layout;
+use quorate::protocol::ring::auto::idle_members;
+use quorate::protocol::ring::live::replicas_of;
+use quorate::protocol::types::{Bucket, PartitionId, StoreId, Token};
 use quorate::sim::cluster::Setup;
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::SimTime;
-use quorate::storage::Durability;
-use quorate::transport::messages::RequestBody;
-use quorate::transport::messages::gc::GcRequestStep;
-use quorate::types::{Bucket, PartitionId, StoreId, Token};
 
 use crate::gc::{id, sim};
 use crate::harness::SECOND;
@@ -119,7 +119,7 @@ fn a_member_that_missed_several_changes_returns_without_a_resync() {
             until(&world, 10, "catching up", || *snapshot(&world, 5).newest() == held).await;
             let returned = world.cluster.node(5).unwrap();
             assert!(returned.replica().health().unsynced().is_empty());
-            assert!(!returned.replica().needs_rollback_recovery().unwrap());
+            assert!(!returned.replica().upkeep().needs_rollback_recovery().unwrap());
             assert_eq!(returned.metrics().layout.transfers.get(), 0);
             let share = |layout: &Layout| layout.partitions_of(absent).len();
             until(&world, 60, "rebalancing", || share(snapshot(&world, 0).newest()) < share(&held)).await;
@@ -278,7 +278,7 @@ fn a_gainer_takes_over_a_sealed_round_that_a_down_owner_blocks() {
         time.sleep(15 * SECOND).await;
         world.kill(2);
         world.heal();
-        let unfinished = |machine| world.cluster.node(machine).unwrap().replica().unfinished_rounds().len();
+        let unfinished = |machine| world.cluster.node(machine).unwrap().replica().gc().unfinished_rounds().len();
         assert!(unfinished(0) > 0 && unfinished(1) > 0);
         admit(&world).await;
         complete(&world, 4).await;

@@ -3,7 +3,7 @@
 use quorate::kv::admin::{BucketAdmin, Overlap, Precondition};
 use quorate::kv::{Error, WriteOptions};
 use quorate::node::Config;
-use quorate::quorum::Level;
+use quorate::protocol::quorum::Level;
 use quorate::sim::cluster::{Cluster, Setup};
 use serde_json::{Value, json};
 

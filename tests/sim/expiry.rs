@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::{Clock as _, bugs};
 use quorate::kv::admin::{BucketAdmin as _, Precondition, WorkerCommand};
 use quorate::kv::admin::{TombstoneAdmin as _, WorkerAdmin as _};
 use quorate::kv::{Lifetime, ReadAnswer, ReadOptions, RepairMode, WriteOptions};
 use quorate::node::Node;
-use quorate::quorum::Level;
+use quorate::platform::env::{Clock as _, bugs};
+use quorate::platform::storage::Durability;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::net::{CrashKind, Link};
 use quorate::sim::time::{self, SimTime};
-use quorate::storage::Durability;
-use quorate::types::{Bucket, Key, ObjectId};
 
 use crate::options::number;
 use crate::sweep::{is_full, quick_or_full, scenario_seeds};

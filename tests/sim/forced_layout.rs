@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 use std::future::Future;
 use std::time::Duration;
 
-use quorate::cluster::JoinState;
-use quorate::env::Entropy;
+use quorate::dynamo::cluster::JoinState;
+use quorate::dynamo::replica::name_of;
 use quorate::kv::admin::NodeView as _;
 use quorate::kv::admin::layouts::{ForceRequest, LayoutAdmin as _, SkipRequest};
 use quorate::kv::{Error, ErrorCode, Outcome, ReadOptions, WriteOptions};
-use quorate::quorum::Level;
-use quorate::replica::name_of;
+use quorate::platform::env::Entropy;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::layouts::settled;
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::{self, SimTime};
-use quorate::types::{Bucket, Key, ObjectId};
 
 use crate::sweep::quick_or_full;
 

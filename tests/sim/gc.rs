@@ -7,20 +7,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::causality::{decode_object, digest_of_record};
-use quorate::env::bugs;
-use quorate::gc::{Epoch, GcCandidate, GcDriver, GcPlan, GcRound, GcStep, plan};
+use quorate::dynamo::replica::name_of;
 use quorate::kv::admin::TombstoneAdmin as _;
 use quorate::kv::{ReadOptions, RepairMode, WriteOptions};
-use quorate::quorum::Level;
-use quorate::replica::name_of;
+use quorate::platform::env::bugs;
+use quorate::platform::storage::Durability;
+use quorate::platform::transport::messages::{Request, RequestBody, Write};
+use quorate::platform::transport::{CallError, Transport};
+use quorate::protocol::causality::{decode_object, digest_of_record};
+use quorate::protocol::gc::{Epoch, GcCandidate, GcDriver, GcPlan, GcRound, GcStep, plan};
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId, PartitionId, StoreId};
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::{self, SimTime};
-use quorate::storage::Durability;
-use quorate::transport::messages::{Request, RequestBody, Write};
-use quorate::transport::{CallError, Transport};
-use quorate::types::{Bucket, Key, ObjectId, PartitionId, StoreId};
 
 use crate::intercept::{Call, Response, intercepting};
 use crate::sweep::{is_full, scenario_seeds};
@@ -152,9 +152,9 @@ pub(crate) fn stored(cluster: &Cluster, machine: usize, key: &str) -> Option<(By
 async fn collect(cluster: &Cluster, key: &str) {
     let (stored_key, record) = stored(cluster, 0, key).unwrap();
     let partition = PartitionId(u32::from_be_bytes(stored_key[..4].try_into().unwrap()));
-    let replicas: Vec<_> = (0..3).map(|machine| cluster.node(machine).unwrap().replica().clone()).collect();
+    let replicas: Vec<_> = (0..3).map(|machine| cluster.node(machine).unwrap().replica()).collect();
     let owners: BTreeSet<StoreId> = replicas.iter().map(|replica| replica.identity().store()).collect();
-    let statuses: Vec<_> = replicas.iter().map(|replica| replica.rounds(partition)).collect();
+    let statuses: Vec<_> = replicas.iter().map(|replica| replica.gc().rounds(partition)).collect();
     let GcPlan::Begin { epoch, after } = plan(&statuses, 1) else { panic!("another GC round is in progress") };
     let dots = decode_object(record.clone()).unwrap().siblings().iter().map(|sibling| sibling.dot).collect();
     let listed = vec![GcCandidate { stored: stored_key, digest: Some(digest_of_record(&record)), dots }];
@@ -165,16 +165,16 @@ async fn collect(cluster: &Cluster, key: &str) {
             let id = round.id();
             match step {
                 GcStep::Mark => {
-                    replica.mark(partition, round.clone(), Some(1), Arc::new(|_| true)).await.unwrap().unwrap()
+                    replica.gc().mark(partition, round.clone(), Some(1), Arc::new(|_| true)).await.unwrap().unwrap()
                 }
-                GcStep::Drain => assert!(replica.drain(partition, id.epoch).await.unwrap()),
-                GcStep::Seal => replica.seal(partition, id).await.unwrap().unwrap(),
-                GcStep::Drop => assert_eq!(replica.drop_round(partition, id).await.unwrap(), Ok(1)),
+                GcStep::Drain => assert!(replica.gc().drain(partition, id.epoch).await.unwrap()),
+                GcStep::Seal => replica.gc().seal(partition, id).await.unwrap().unwrap(),
+                GcStep::Drop => assert_eq!(replica.gc().drop_round(partition, id).await.unwrap(), Ok(1)),
             }
             drive.done(replica.identity().store(), step);
         }
     }
-    assert!(replicas.iter().all(|replica| replica.epoch(partition) > Epoch::FIRST));
+    assert!(replicas.iter().all(|replica| replica.gc().epoch(partition) > Epoch::FIRST));
 }
 
 /// Writes, deletes and garbage-collects a key, then redelivers all writes. Returns the values read through each node.
@@ -291,8 +291,8 @@ fn background_gc_removes_tombstones_without_resurrection() {
             // Replicas eventually stop filtering the collected dots out of incoming writes.
             let remembers = || {
                 (0..3).any(|machine| {
-                    let replica = cluster.node(machine).unwrap().replica().clone();
-                    (0..16).any(|partition| replica.still_filters_dots(PartitionId(partition)))
+                    let replica = cluster.node(machine).unwrap().replica();
+                    (0..16).any(|partition| replica.gc().still_filters_dots(PartitionId(partition)))
                 })
             };
             assert!(cluster.until(MINUTE, || !remembers()).await);
@@ -480,7 +480,7 @@ async fn after_a_power_cut(time: SimTime, seed: u64, broken: Option<&'static str
     collect(&cluster, "k").await;
     cluster.crash(2, CrashKind::PowerCut);
     cluster.start(2).await.unwrap();
-    let sealed = cluster.node(2).unwrap().replica().sealed(partition);
+    let sealed = cluster.node(2).unwrap().replica().gc().sealed(partition);
     cluster.end();
     sealed
 }

@@ -4,21 +4,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::causality::decode_object;
-use quorate::cluster::JoinState;
-use quorate::env::bugs;
+use quorate::dynamo::cluster::JoinState;
 use quorate::kv::admin::layouts::{AbortRequest, CommitRequest, LayoutAdmin as _, PlanRequest, SkipRequest};
 use quorate::kv::admin::{BucketAdmin as _, NodeView as _, TombstonesView};
 use quorate::kv::admin::{RepairAdmin as _, RepairRequest, TombstoneAdmin as _, WorkerAdmin as _, WorkerCommand};
 use quorate::kv::{ReadOptions, RepairMode, WriteOptions};
-use quorate::quorum::Level;
+use quorate::platform::env::bugs;
+use quorate::platform::storage::{Durability, Keyspace};
+use quorate::platform::transport::messages::{Request, RequestBody, Write};
+use quorate::protocol::causality::decode_object;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::PartitionId;
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::layouts::settled;
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::SimTime;
-use quorate::storage::{Durability, Keyspace};
-use quorate::transport::messages::{Request, RequestBody, Write};
-use quorate::types::PartitionId;
 
 use crate::gc::{
     Sent, WriteLog, await_collected, delete, gc_setup, id, put, sim, start_recorded_cluster, stored, writes_of,
@@ -331,9 +331,9 @@ fn stale_replica_gets_gc_state_from_any_eligible_owner() {
             cluster.disk(earlier, |disk| disk.keep_copy());
             delete(&cluster, whole, "k").await;
             assert!(await_collected(&cluster, "k").await);
-            let replica = |machine: usize| cluster.node(machine).unwrap().replica().clone();
+            let replica = |machine: usize| cluster.node(machine).unwrap().replica();
             // An empty follow-up round ends the filtering of collected dots.
-            assert!(cluster.until(MINUTE, || (0..3).all(|at| !replica(at).still_filters_dots(partition))).await);
+            assert!(cluster.until(MINUTE, || (0..3).all(|at| !replica(at).gc().still_filters_dots(partition))).await);
             time.sleep(10 * SECOND).await;
             cluster.disk(later, |disk| disk.keep_copy());
             time.sleep(5 * SECOND).await;
@@ -388,11 +388,11 @@ fn stale_replica_keeps_last_readable_copy() {
             time.sleep(5 * SECOND).await;
             cluster.crash(behind, CrashKind::Killed);
             cluster.disk(behind, |disk| disk.roll_back());
-            let replica = |machine: usize| cluster.node(machine).unwrap().replica().clone();
+            let replica = |machine: usize| cluster.node(machine).unwrap().replica();
             let (name, _) = stored(&cluster, damaged, &other).unwrap();
             for at in [damaged, third].into_iter().take(if is_last { 2 } else { 1 }) {
                 assert!(cluster.damage_entry(at, Keyspace::Objects, &name));
-                replica(at).scrub(partition, Bytes::new()).await.unwrap();
+                replica(at).upkeep().scrub(partition, Bytes::new()).await.unwrap();
                 assert!(replica(at).health().is_damaged(partition));
             }
             cluster.start(behind).await.unwrap();
@@ -475,7 +475,9 @@ fn hint_restored_by_rollback_is_rejected_and_reported() {
             node.abort(AbortRequest::default()).await.unwrap();
             settled(&cluster, 2 * MINUTE).await.unwrap_or_else(|reason| panic!("{reason}"));
             assert!(await_collected(&cluster, &other).await, "seed {seed}: {:?}", views(&cluster));
-            assert!(node.status().attention.iter().any(|warning| warning.code == "stranded_keys"), "seed {seed}");
+            // Gossip brings the warning from the holder.
+            let warns = || node.status().attention.iter().any(|warning| warning.code == "stranded_keys");
+            assert!(cluster.until(5 * SECOND, warns).await, "seed {seed}");
             assert_eq!(stranded_values(&cluster).await, ["old"], "seed {seed}");
             assert_eq!(read_values(&cluster, &(0..5).collect::<Vec<_>>(), "k").await, [""; 0], "seed {seed}");
             cluster.end();

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::cluster::{DiskState, GossipSnapshot};
+use quorate::dynamo::cluster::{DiskState, GossipSnapshot};
 use quorate::kv::admin::{MemberView, NodeView as _};
-use quorate::membership::ProcessRun;
+use quorate::platform::transport::messages::{LastRunReply, ReplyBody};
+use quorate::protocol::membership::ProcessRun;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::time::{self, SimTime};
-use quorate::transport::messages::{LastRunReply, ReplyBody};
 
 use crate::reply_rewriting::rewrite_replies;
 use crate::sweep::scenario_seeds;
@@ -62,7 +62,7 @@ fn node_metadata_reaches_all_nodes() {
                 assert_eq!(metadata.name.as_deref(), Some(&*format!("n{node}")));
                 assert_eq!(metadata.peer_address.as_deref(), Some(&*cluster.address(node)));
                 assert_eq!(metadata.store, Some(running.replica().identity().store()));
-                assert_eq!((metadata.protocol, metadata.disk), (Some((1, 2)), Some(DiskState::Ok)));
+                assert_eq!((metadata.protocol, metadata.disk), (Some((2, 3)), Some(DiskState::Ok)));
                 let head = metadata.head.as_ref().unwrap();
                 assert_eq!((head.version, &head.hash), (1, &running.ring().hash));
                 assert_eq!(member_view(&cluster, (node + 2) % 5, node).layout, 1);

@@ -6,11 +6,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::kv::admin::{BucketAdmin as _, NodeView as _, Precondition};
 use quorate::kv::{Error, ErrorReason, Kv as _, Outcome, ReadOptions, WriteOptions};
-use quorate::quorum::Level;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::{self, SimTime};
-use quorate::types::{Bucket, Key, ObjectId};
 use serde_json::{Value, json};
 
 use crate::sweep::scenario_seeds;
@@ -45,7 +45,7 @@ async fn start(time: SimTime, seed: u64, nodes: usize, settings: Value) -> Clust
 async fn offer(cluster: &Cluster, machines: &[usize], rate: u32, seconds: u32) -> (u32, u32) {
     let (refused, clock) = (&Cell::new(0), &cluster.clock(machines[0]));
     let read = async |request: u32| {
-        quorate::env::Clock::sleep(&**clock, SECOND * request / rate).await;
+        quorate::platform::env::Clock::sleep(&**clock, SECOND * request / rate).await;
         let node = cluster.node(machines[request as usize % machines.len()]).unwrap();
         if let Err(error) = node.get(id(0), ReadOptions { r: Level::One, ..ReadOptions::default() }).await
             && error.reason() == Some(ErrorReason::RateLimited)
@@ -171,7 +171,7 @@ fn node_that_missed_the_protection_still_refuses_to_purge() {
             let (first, stale) = (cluster.node(0).unwrap(), cluster.node(2).unwrap());
             cluster.net().partition(&[&cluster.address(2)], &[&cluster.address(0), &cluster.address(1)]);
             first.configure_bucket(bucket(), json!({"protected": true})).await.unwrap();
-            // A client of an older release omits the setting.
+            // A request that omits the setting keeps it.
             first.configure_bucket(bucket(), json!({"ttl": "1d"})).await.unwrap();
             cluster.net().heal();
             assert!(!stale.guard_rails(&bucket()).protected, "only a majority can tell this node");

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use quorate::causality::decode_object;
 use quorate::kv::WriteOptions;
-use quorate::quorum::Level;
+use quorate::protocol::causality::decode_object;
+use quorate::protocol::quorum::Level;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::SimTime;

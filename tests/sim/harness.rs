@@ -8,13 +8,13 @@ use std::time::Duration;
 use quorate::kv::admin::NodeView as _;
 use quorate::kv::{ContextToken, Error, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions};
 use quorate::node::Config;
-use quorate::quorum::Level;
+use quorate::platform::transport::CallError;
+use quorate::platform::transport::messages::RequestBody;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::{self, SimTime};
-use quorate::transport::CallError;
-use quorate::transport::messages::RequestBody;
-use quorate::types::{Bucket, Key, ObjectId};
 
 use crate::intercept::intercepting;
 

@@ -1,18 +1,21 @@
 //! No request waits for a silent peer while another could answer (I-SILENT), nor for a flush that is not its own.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::kv::ChangeOptions;
 use quorate::listing::{ListOptions, ListRange};
+use quorate::options::{ReadOptions, WriteOptions};
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
-use quorate::{Bucket, Error, Level, ReadOptions, WriteOptions};
+use quorate::{Bucket, Error, Level};
 use serde_json::json;
 
 use crate::harness::{SECOND, id, sim, start_cluster};
+use crate::intercept::intercepting;
 use crate::world::{self, World, is_message};
 
 const LONG_TIMEOUT: Duration = Duration::from_secs(30);
@@ -202,6 +205,39 @@ fn request_that_waits_for_a_node_survives_its_crash_if_another_has_returned() {
             });
         }
     }
+}
+
+/// Only node 0 has the value. The first replica that it repairs hangs, and the other gets its repair after a layout change.
+#[test]
+fn read_restarts_once_a_repair_fails_in_a_retired_layout() {
+    sim(1, |time| async move {
+        let (is_held, hung) = (Arc::new(AtomicBool::new(true)), std::sync::OnceLock::new());
+        let holds = Arc::clone(&is_held);
+        let wraps = intercepting(None, move |call| {
+            let Some(RequestBody::Write(write)) = &call.request.ask else { return call.send() };
+            if !write.repair || *hung.get_or_init(|| call.address.clone()) == call.address {
+                return Box::pin(std::future::pending());
+            }
+            let holds = Arc::clone(&holds);
+            Box::pin(async move {
+                while holds.load(Relaxed) {
+                    time.sleep(SOON).await;
+                }
+                call.send().await
+            })
+        });
+        let world = World::of(time, Setup { wraps, lag: 0.0, ..Setup::new(1, 3) }).await;
+        let one = WriteOptions { w: Level::One, ..WriteOptions::default() };
+        world.cluster.kv(0).unwrap().put(world::id("b", KEY), "v".into(), one).await.unwrap();
+
+        let change_layout = async {
+            time.sleep(SOON).await;
+            world.configure("other", json!({"n": 2})).await;
+            is_held.store(false, Relaxed);
+        };
+        let (took, ()) = tokio::join!(biased; timed(&world, 0, Request::Get), change_layout);
+        assert!(took.as_ref().is_ok_and(|took| (5 * SECOND..LONG_TIMEOUT / 2).contains(took)), "{took:?}");
+    });
 }
 
 #[test]

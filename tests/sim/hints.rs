@@ -7,20 +7,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate::cluster::{LayoutSnapshot, ProposalOutcome};
-use quorate::env::bugs;
+use quorate::dynamo::cluster::{LayoutSnapshot, ProposalOutcome};
+use quorate::dynamo::repair::HINTS_CARRIED;
 use quorate::kv::admin::{HintAdmin as _, NodeView as _, WorkerAdmin as _, WorkerCommand};
 use quorate::kv::{ContextToken, ErrorCode, Outcome, ReadOptions, WriteOptions};
-use quorate::metrics::HintDropReason;
 use quorate::node::Config;
-use quorate::quorum::Level;
-use quorate::repair::HINTS_CARRIED;
-use quorate::ring::change;
+use quorate::platform::env::bugs;
+use quorate::platform::metrics::HintDropReason;
+use quorate::platform::transport::CallError;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::ring::change;
+use quorate::protocol::types::{Bucket, Key, ObjectId, StoreId};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::{self, SimTime};
-use quorate::transport::CallError;
-use quorate::types::{Bucket, Key, ObjectId, StoreId};
 
 use crate::gc::writes_of;
 use crate::harness;
@@ -341,8 +341,8 @@ fn anti_entropy_runs_after_hints_are_delivered() {
             };
             let cluster = start_cluster(time, Setup { lag: 0.0, ..Setup::new(seed, 3) }, slowly).await;
             let mut writer = Writer::default();
-            let metric = |read: fn(&quorate::metrics::Metrics) -> u64| -> u64 {
-                (0..3).filter_map(|node| cluster.node(node)).map(|node| read(node.metrics())).sum()
+            let metric = |read: fn(&quorate::platform::metrics::Metrics) -> u64| -> u64 {
+                (0..3).filter_map(|node| cluster.node(node)).map(|node| read(&node.metrics())).sum()
             };
             kill_and_wait(&cluster, 2).await;
             writer.writes(&cluster, &[0, 1], KEYS).await;
@@ -387,7 +387,7 @@ fn sync_point_waits_for_reassigned_hints() {
             let point = holder_node.wait_for_hints(Duration::from_millis(1), None).await;
             assert!(!point.done);
             holder_node.steer("hints", WorkerCommand::Pause).unwrap();
-            let layouts = cluster.node(up).unwrap().layouts().clone();
+            let layouts = cluster.node(up).unwrap().layouts();
             let next = change::skip(&layouts.snapshot().unwrap().chain, &[gone].into()).unwrap();
             assert!(matches!(layouts.propose(next, 10 * SECOND).await.unwrap(), ProposalOutcome::Won { .. }));
             let complete = || {

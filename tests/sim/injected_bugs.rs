@@ -9,20 +9,22 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::causality::{MergeRules, Object, decode_object, encode_object};
-use quorate::env::BoxFuture;
 use quorate::kv::{
     Error, KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions, RepairMode, Value, WriteAnswer, WriteOptions,
 };
 use quorate::node::Node;
+use quorate::platform::env::BoxFuture;
+use quorate::platform::storage::{Batch, Committed, Durability, Entry, Keyspace, Storage, StorageError};
+use quorate::platform::transport::messages::gossip::{Gossip, GossipRequestBody, NodeDelta, Push};
+use quorate::platform::transport::messages::{
+    CopyStatus, ReadReply, RefusalCode, Reply, ReplyBody, RequestBody, WriteAck,
+};
+use quorate::platform::transport::{CallError, CallResponse};
+use quorate::protocol::causality::{MergeRules, Object, decode_object, encode_object};
+use quorate::protocol::types::{Bucket, ObjectId};
 use quorate::sim::cluster::{NodeWrappers, TokenDecoder};
 use quorate::sim::drive::{Options, run};
 use quorate::sim::faults::SimFaultKind;
-use quorate::storage::{Batch, Committed, Durability, Entry, Keyspace, Storage, StorageError};
-use quorate::transport::messages::gossip::{Gossip, GossipRequestBody, NodeDelta, Push};
-use quorate::transport::messages::{CopyStatus, ReadReply, RefusalCode, Reply, ReplyBody, RequestBody, WriteAck};
-use quorate::transport::{CallError, CallResponse};
-use quorate::types::{Bucket, ObjectId};
 
 use crate::intercept::intercepting;
 
@@ -186,7 +188,7 @@ fn bad_net(bug: NetBug) -> NodeWrappers {
                     Ok(CallResponse { from, reply })
                 }
                 (NetBug::ForwardTwice, Err(_)) if forwards => {
-                    Err(CallError::NotSent("injected: falsely reported as not sent".to_owned()))
+                    Err(CallError::not_sent("injected: falsely reported as not sent"))
                 }
                 (_, answer) => answer,
             }

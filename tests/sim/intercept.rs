@@ -3,11 +3,11 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use quorate::env::BoxFuture;
+use quorate::platform::env::BoxFuture;
+use quorate::platform::transport::messages::Request;
+use quorate::platform::transport::{CallError, CallResponse, Handler, Hello, Transport};
+use quorate::protocol::types::StoreId;
 use quorate::sim::cluster::NodeWrappers;
-use quorate::transport::messages::Request;
-use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
-use quorate::types::StoreId;
 
 use crate::world::is_message;
 

@@ -13,11 +13,12 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use quorate::Node;
-use quorate::cluster::JoinState;
-use quorate::env::Entropy;
+use quorate::dynamo::cluster::JoinState;
 use quorate::kv::admin::NodeView as _;
 use quorate::kv::admin::layouts::{CommitRequest, LayoutAdmin as _, PlanRequest, Replacement};
-use quorate::ring::Layout;
+use quorate::platform::env::Entropy;
+use quorate::protocol::ring::Layout;
+use quorate::protocol::types::{PartitionId, StoreId};
 use quorate::sim::check::{collected, converge, lost, mono, overlap, session};
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::drive;
@@ -25,7 +26,6 @@ use quorate::sim::history::{Event, Line};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::{self, SimTime};
 use quorate::sim::workload::{self, Plan, Runner, Step};
-use quorate::types::{PartitionId, StoreId};
 
 use crate::harness::{SECOND, start_cluster};
 use crate::skip::skip;
@@ -447,7 +447,8 @@ impl Operator {
 
 /// Runs until cancelled, and panics if the node ever excludes a partition from quorums.
 async fn panic_on_resync(node: Node, machine: usize) {
-    let health = node.replica().health();
+    let replica = node.replica();
+    let health = replica.health();
     let mut changes = health.watch();
     loop {
         assert_eq!(health.unsynced(), [], "n{machine} resyncs");

@@ -5,14 +5,13 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use quorate::env::Entropy;
 use quorate::kv::{ErrorReason, Lifetime};
+use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
+use quorate::platform::env::Entropy;
 use quorate::sim::cluster::Setup;
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::SimTime;
-use quorate::{
-    Error, ErrorCode, Kv, Level, ObjectId, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions, WriteRequest,
-};
+use quorate::{Error, ErrorCode, Kv, Level, ObjectId, Outcome, ReadAnswer, WriteAnswer};
 use serde_json::json;
 
 use crate::harness::{SECOND, sim, values};

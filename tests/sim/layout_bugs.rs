@@ -1,9 +1,9 @@
 //! A join in which writes reach only some replicas. Each injected bug makes a quorum read miss one.
 
-use quorate::env::bugs;
 use quorate::kv::WriteOptions;
+use quorate::platform::env::bugs;
+use quorate::platform::transport::messages::{Page, ReplyBody, RequestBody};
 use quorate::sim::cluster::{NodeWrappers, Setup};
-use quorate::transport::messages::{Page, ReplyBody, RequestBody};
 
 use crate::down_members::{admit, complete, keys, start};
 use crate::gc::id;

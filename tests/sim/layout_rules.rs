@@ -14,11 +14,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use quorate::cluster::{JoinState, ProposalOutcome};
-use quorate::env::{Entropy, bugs};
-use quorate::quorum::Level;
-use quorate::ring::buckets::{self, BucketLayoutSpec};
-use quorate::ring::{BucketSettings, Chain, Layout, Mode, Role, change, planner};
+use quorate::dynamo::cluster::{JoinState, ProposalOutcome};
+use quorate::options::{ReadOptions, WriteOptions};
+use quorate::platform::env::{Entropy, bugs};
+use quorate::platform::transport::CallError;
+use quorate::platform::transport::messages::RequestBody;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::ring::buckets::{self, BucketLayoutSpec};
+use quorate::protocol::ring::{BucketSettings, Chain, Layout, Mode, Role, change, planner};
+use quorate::protocol::types::{Key, ObjectId, StoreId};
 use quorate::sim::check::{Violation, lost, mono, overlap, session};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::drive::runner;
@@ -27,10 +31,6 @@ use quorate::sim::layouts::settled;
 use quorate::sim::net::{CrashKind, Link};
 use quorate::sim::time::{self, SimTime};
 use quorate::sim::workload::{self, Action, Plan, Runner, Step};
-use quorate::transport::CallError;
-use quorate::transport::messages::RequestBody;
-use quorate::types::{Key, ObjectId, StoreId};
-use quorate::{ReadOptions, WriteOptions};
 
 use crate::intercept::intercepting;
 use crate::sweep::{scenario_seeds, search_seeds};
@@ -279,7 +279,7 @@ fn sources_on_old_layout(seed: u64, wraps: NodeWrappers) -> Vec<Violation> {
     let blocking = intercepting(None, move |call| {
         let learns = call.sender.as_ref().is_none_or(|sender| EXEMPT_NODES.contains(&sender.name.as_str()));
         if matches!(call.request.ask, Some(RequestBody::Layouts(_))) && !learns && armed.load(Ordering::Relaxed) {
-            return Box::pin(async { Err(CallError::NotSent("dropped by the test".to_owned())) });
+            return Box::pin(async { Err(CallError::not_sent("dropped by the test")) });
         }
         call.send()
     });

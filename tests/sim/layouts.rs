@@ -4,20 +4,20 @@ use std::collections::BTreeSet;
 use std::future::Future;
 use std::time::Duration;
 
-use quorate::cluster::{JoinState, ProposalOutcome, ProposeError};
-use quorate::env::Entropy;
+use quorate::dynamo::cluster::{JoinState, ProposalOutcome, ProposeError};
 use quorate::kv::admin::layouts::{AbortRequest, CommitRequest, LayoutAdmin as _, PlanRequest, SkipRequest};
 use quorate::kv::admin::{NodeView as _, WorkerAdmin as _, WorkerCommand};
 use quorate::kv::{ErrorCode, Outcome, ReadOptions, WriteOptions};
-use quorate::quorum::Level;
-use quorate::ring::auto::JoinDeclined;
-use quorate::ring::{Layout, change, planner};
+use quorate::platform::env::Entropy;
+use quorate::platform::storage::Durability;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::ring::auto::JoinDeclined;
+use quorate::protocol::ring::{Layout, change, planner};
+use quorate::protocol::types::{Bucket, Key, ObjectId, StoreId};
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::layouts::settled;
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::{self, SimTime};
-use quorate::storage::Durability;
-use quorate::types::{Bucket, Key, ObjectId, StoreId};
 
 use crate::sweep::{is_full, quick_or_full, scenario_seeds};
 
@@ -243,7 +243,7 @@ fn join_of_a_dead_node_is_aborted_while_writes_continue() {
             // A joiner that finished syncing before the crash keeps its partitions.
             let synced =
                 newest(&cluster, 0).version() == cluster.node(0).unwrap().layouts().snapshot().unwrap().live()[0];
-            let is_aborted = || !quorate::ring::auto::idle_members(&newest(&cluster, 0)).is_empty();
+            let is_aborted = || !quorate::protocol::ring::auto::idle_members(&newest(&cluster, 0)).is_empty();
             assert!(synced || cluster.until(120 * SECOND, is_aborted).await, "given up after a minute");
             put_with_retries(&cluster, 1, 50..60).await;
             cluster.disk(machine, |disk| disk.wipe());

@@ -1,6 +1,6 @@
 //! Network faults that leave the members with different views of who is up.
 
-use quorate::env::Entropy;
+use quorate::platform::env::Entropy;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum LinkFaultKind {

@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::bugs;
 use quorate::kv::admin::NodeView as _;
 use quorate::kv::{
     Error, ErrorCode, KeyPage, Kv, Lifetime, ListCursor, ListOptions, Pages, ReadOptions, RepairMode, WriteOptions,
 };
-use quorate::quorum::Level;
-use quorate::ring::Layout;
+use quorate::platform::env::bugs;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::ring::Layout;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::{self, SimTime};
-use quorate::types::{Bucket, Key, ObjectId};
 
 use crate::sweep::scenario_seeds;
 

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use quorate::env::unstable::EXPIRE_LWW_ALONE;
 use quorate::kv::Lifetime;
+use quorate::options::WriteOptions;
+use quorate::platform::env::unstable::EXPIRE_LWW_ALONE;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::time::SimTime;
-use quorate::{Kv as _, Level, WriteOptions};
+use quorate::{Kv as _, Level};
 use serde_json::json;
 
 use crate::harness::{SECOND, kill_and_wait, sim};

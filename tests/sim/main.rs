@@ -52,7 +52,6 @@ mod maintenance;
 mod mergeable;
 mod missed_writes;
 mod nearest;
-mod older_fields;
 mod one_cluster;
 mod operators;
 #[path = "../options/mod.rs"]

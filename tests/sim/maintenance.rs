@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate::Level;
 use quorate::kv::admin::{WorkerAdmin as _, WorkerCommand};
+use quorate::options::WriteOptions;
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
-use quorate::{Level, WriteOptions};
 
 use crate::harness::{SECOND, sim};
 use crate::world::{World, id};

@@ -3,11 +3,12 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use quorate::kv::admin::BucketAdmin as _;
-use quorate::listing::ListRange;
+use quorate::listing::{ListOptions, ListRange};
+use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::RequestBody;
-use quorate::{Bucket, Condition, ErrorCode, Kv as _, Level, ListOptions, ReadOptions, WriteOptions, WriteRequest};
+use quorate::{Bucket, Condition, ErrorCode, Kv as _, Level};
 use serde_json::{Value, json};
 
 use crate::harness::{SECOND, kill_and_wait, sim, start_cluster};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate::kv::{ListOptions, WriteOptions};
 use quorate::node::Config;
-use quorate::quorum::Level;
+use quorate::protocol::quorum::Level;
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::net::Link;
 use quorate::sim::time::SimTime;

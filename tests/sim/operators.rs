@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use futures_util::future::{Either, join, select};
-use quorate::cluster::ProposalOutcome;
+use quorate::dynamo::cluster::ProposalOutcome;
+use quorate::dynamo::replica::Reserve;
 use quorate::kv::admin::NodeView as _;
 use quorate::kv::admin::layouts::LayoutAdmin as _;
 use quorate::kv::{ReadOptions, WriteOptions};
-use quorate::metrics::OutcomeLabel;
 use quorate::node::StartError;
-use quorate::quorum::Level;
-use quorate::replica::Reserve;
-use quorate::ring::change;
+use quorate::platform::metrics::OutcomeLabel;
+use quorate::platform::storage::Durability;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::ring::change;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::{self, SimTime};
-use quorate::storage::Durability;
-use quorate::types::{Bucket, Key, ObjectId};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -7,15 +7,16 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate::env::Entropy;
-use quorate::env::unstable::RANGE_TRUSTS_ONE_REPLY;
 use quorate::kv::admin::BucketAdmin as _;
 use quorate::listing::{ListOptions, ListRange, RangeKey};
+use quorate::options::{ReadOptions, WriteOptions};
+use quorate::platform::env::Entropy;
+use quorate::platform::env::unstable::RANGE_TRUSTS_ONE_REPLY;
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::Batcher;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::time::{SimClock, SimTime};
-use quorate::transport::messages::RequestBody;
-use quorate::{Bucket, Error, ErrorCode, Key, Kv, Level, MockKv, ObjectId, ReadOptions, WriteOptions};
+use quorate::{Bucket, Error, ErrorCode, Key, Kv, Level, MockKv, ObjectId};
 use serde_json::json;
 
 use crate::down_members::admit;

@@ -4,9 +4,9 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::bugs;
 use quorate::kv::admin::NodeView as _;
 use quorate::kv::{ReadOptions, WriteOptions};
+use quorate::platform::env::bugs;
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::net::{CrashKind, Link};
 

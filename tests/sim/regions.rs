@@ -1,12 +1,12 @@
 //! Region-local consistency levels (I-OVERLAP). They refer to the region of the node that received the request,
 //! whichever node coordinates.
 
+use quorate::dynamo::replica::WriteBlockReason;
 use quorate::kv::admin::layouts::{AbortRequest, CommitRequest, LabelsRequest, LayoutAdmin as _, PlanRequest};
 use quorate::kv::admin::{NodeView as _, WorkerAdmin as _, WorkerCommand};
 use quorate::kv::{Error, ErrorCode, Outcome, WriteAnswer, WriteOptions};
 use quorate::node::Config;
-use quorate::quorum::Level;
-use quorate::replica::WriteBlockReason;
+use quorate::protocol::quorum::Level;
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::layouts::settled;
 use quorate::sim::net::Link;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate::cluster::JoinState;
+use quorate::dynamo::cluster::JoinState;
 use quorate::kv::admin::NodeView as _;
+use quorate::platform::transport::handshake::HandshakeError;
+use quorate::platform::transport::{CallError, Rejection};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::net::CrashKind;
-use quorate::transport::CallError;
-use quorate::transport::handshake::HandshakeError;
 
 use crate::harness::{SECOND, sim};
 use crate::intercept::intercepting;
@@ -30,7 +30,7 @@ fn rejecting(error: &HandshakeError, is_on: &Arc<AtomicBool>) -> NodeWrappers {
     let is_on = Arc::clone(is_on);
     intercepting(None, move |call| {
         if is_on.load(Ordering::Relaxed) {
-            return Box::pin(std::future::ready(Err(CallError::Rejected(text.clone()))));
+            return Box::pin(std::future::ready(Err(CallError::Rejected(Rejection::decode(&text)))));
         }
         call.send()
     })
@@ -39,7 +39,7 @@ fn rejecting(error: &HandshakeError, is_on: &Arc<AtomicBool>) -> NodeWrappers {
 #[test]
 fn rejection_for_a_setting_ends_with_the_member_that_made_it() {
     let other_settings = HandshakeError::OtherSettings { mine: 1, theirs: 2, name: "n1".into() };
-    for error in [HandshakeError::WrongSecret, HandshakeError::Protocol((1, 2), (3, 3)), other_settings] {
+    for error in [HandshakeError::WrongSecret, HandshakeError::PeerTooOld("n1".into()), other_settings] {
         for death in [CrashKind::Killed, CrashKind::PowerCut] {
             let error = error.clone();
             sim(1, |time| async move {

@@ -1,15 +1,17 @@
 //! Cross-region replication: a record crosses once, relays can fail, and a cut-off region keeps serving.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use prost::Message as _;
-use quorate::env::{BoxFuture, Entropy, bugs};
 use quorate::kv::admin::{NodeView as _, Reachability};
 use quorate::kv::{Error, KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions};
-use quorate::quorum::Level;
+use quorate::platform::env::{BoxFuture, Entropy, bugs};
+use quorate::platform::transport::messages::ReplyBody;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, ObjectId};
 use quorate::sim::check::{lost, session};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::history::Event;
@@ -17,8 +19,6 @@ use quorate::sim::net::{CrashKind, Link};
 use quorate::sim::time::SimTime;
 use quorate::sim::workload::{self, Plan, Runner};
 use quorate::sim::{drive, finish};
-use quorate::transport::messages::{ReplyBody, RequestBody};
-use quorate::types::{Bucket, ObjectId};
 
 use crate::harness::{SECOND, id, owners_and_fallbacks, sim, start_cluster};
 use crate::intercept::intercepting;
@@ -65,20 +65,12 @@ fn counter(cluster: &Cluster, name: &str) -> u64 {
 struct Wan {
     /// Bytes of the requests and replies that crossed between regions.
     bytes: AtomicUsize,
-    /// The address of a node that recognizes no extension messages.
-    old_node: OnceLock<String>,
 }
 
 impl Wan {
     fn wrappers(self: &Arc<Self>) -> NodeWrappers {
         let wan = Arc::clone(self);
-        intercepting(None, move |mut call| {
-            if let Some(RequestBody::ReadKept(read)) = &mut call.request.ask
-                && wan.old_node.get() == Some(&call.address)
-            {
-                // Without its prefix, an extension reaches the hint reader as an invalid bucket name, as in 0.1.0.
-                read.target.bucket = read.target.bucket.replace('/', "?");
-            }
+        intercepting(None, move |call| {
             let sent = call.request.encoded_len();
             let sender = call.sender.clone();
             let wan = Arc::clone(&wan);
@@ -104,20 +96,15 @@ impl Wan {
 }
 
 #[test]
-fn record_crosses_once_plus_once_for_each_old_node() {
-    for (has_old_node, expected) in [(false, 1.0..1.3), (true, 2.0..2.3)] {
-        sim(1, |time| async move {
-            let wan = Arc::new(Wan::default());
-            let cluster = two_regions(time, 1, wan.wrappers()).await;
-            if has_old_node {
-                wan.old_node.set(cluster.address(US[0])).unwrap();
-            }
-            let amplification = wan.amplification(&cluster).await;
-            assert!(expected.contains(&amplification), "{amplification}");
-            assert!(counter(&cluster, "relay_fallbacks") <= 3, "only the first write tries the old node");
-            cluster.end();
-        });
-    }
+fn record_crosses_once() {
+    sim(1, |time| async move {
+        let wan = Arc::new(Wan::default());
+        let cluster = two_regions(time, 1, wan.wrappers()).await;
+        let amplification = wan.amplification(&cluster).await;
+        assert!((1.0..1.3).contains(&amplification), "{amplification}");
+        assert_eq!(counter(&cluster, "relay_fallbacks"), 0);
+        cluster.end();
+    });
 }
 
 #[test]

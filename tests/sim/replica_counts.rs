@@ -2,11 +2,11 @@
 
 use quorate::kv::admin::{BucketAdmin as _, NodeView as _, Precondition, PurgeOptions};
 use quorate::kv::{Error, ErrorCode, ReadOptions, WriteOptions};
-use quorate::quorum::Level;
+use quorate::platform::transport::messages::RequestBody;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::Bucket;
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::RequestBody;
-use quorate::types::Bucket;
 use serde_json::{Value, json};
 
 use crate::down_members::{admit, complete, start};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use quorate::platform::transport::messages::Reply;
 use quorate::sim::cluster::NodeWrappers;
-use quorate::transport::messages::Reply;
 
 use crate::intercept::intercepting;
 

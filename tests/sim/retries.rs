@@ -3,14 +3,15 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use quorate::env::unstable;
 use quorate::kv::ErrorReason;
+use quorate::options::{WriteOptions, WriteRequest};
+use quorate::platform::env::unstable;
+use quorate::platform::transport::CallError;
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::time::SimTime;
 use quorate::transactions::TransactionRequest;
-use quorate::transport::CallError;
-use quorate::transport::messages::RequestBody;
-use quorate::{Error, Level, ObjectId, Outcome, WriteOptions, WriteRequest};
+use quorate::{Error, Level, ObjectId, Outcome};
 use serde_json::json;
 use tokio::sync::oneshot;
 
@@ -300,23 +301,4 @@ fn first_attempt_that_was_cut_off_is_cancelled_after_the_log_has_filled() {
         };
         assert_needs_rule(skew_ms, unstable::IGNORE_RETRY_AGE, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
     }
-}
-
-#[test]
-fn older_owner_still_applies_and_recognises_a_forwarded_retry() {
-    sim(1, |time| async move {
-        // Release 0.5.0 does not know the message.
-        let wraps = intercepting(None, |mut call| {
-            if call.is_message("write.retried")
-                && let Some(RequestBody::ReadKept(read)) = &mut call.request.ask
-            {
-                read.target.bucket = "/unknown".into();
-            }
-            call.send()
-        });
-        let (world, [.., other]) = start(time, Kind::Counter, wraps).await;
-        for is_repeat in [false, true] {
-            assert_eq!(submit(&world, other, Kind::Counter.write(0).with_retry_age(WINDOW)).await, Ok(is_repeat));
-        }
-    });
 }

@@ -4,13 +4,15 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::causality::decode_object;
-use quorate::cluster::JoinState;
-use quorate::env::{Clock as _, Entropy};
+use quorate::dynamo::cluster::JoinState;
+use quorate::dynamo::replica::WriteBlockReason;
 use quorate::kv::admin::{DrainAdmin as _, NodeView as _};
 use quorate::kv::{ContextToken, Error, ErrorCode, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions};
-use quorate::quorum::Level;
-use quorate::replica::WriteBlockReason;
+use quorate::platform::env::{Clock as _, Entropy};
+use quorate::platform::storage::Durability;
+use quorate::protocol::causality::decode_object;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 use quorate::sim::check::{Violation, lost};
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::drive::runner;
@@ -18,8 +20,6 @@ use quorate::sim::finish::finish;
 use quorate::sim::net::{CrashKind, Link};
 use quorate::sim::time::{self, SimTime};
 use quorate::sim::workload::{self, Plan};
-use quorate::storage::Durability;
-use quorate::types::{Bucket, Key, ObjectId};
 
 use crate::harness::machine;
 use crate::sweep::scenario_seeds;
@@ -76,7 +76,7 @@ fn stored(cluster: &Cluster) -> Vec<String> {
     assert!(audits.iter().all(|audit| audit.wrong.is_empty() && audit.records == audits[0].records), "they differ");
     assert_eq!(audits[0].records.len(), 1);
     let object = decode_object(audits[0].records.values().next().unwrap().clone()).unwrap();
-    let value = |sibling: &quorate::causality::Sibling| {
+    let value = |sibling: &quorate::protocol::causality::Sibling| {
         sibling
             .payloads
             .iter()
@@ -87,7 +87,7 @@ fn stored(cluster: &Cluster) -> Vec<String> {
     object.siblings().iter().filter_map(value).collect()
 }
 
-fn incarnation(cluster: &Cluster, node: usize) -> quorate::types::Incarnation {
+fn incarnation(cluster: &Cluster, node: usize) -> quorate::protocol::types::Incarnation {
     cluster.node(node).unwrap().replica().identity().incarnation()
 }
 

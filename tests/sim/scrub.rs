@@ -4,15 +4,15 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::env::bugs;
+use quorate::dynamo::repair::Report;
 use quorate::kv::WriteOptions;
 use quorate::kv::admin::{RepairAdmin as _, RepairRequest, WorkerAdmin as _, WorkerCommand};
-use quorate::quorum::Level;
-use quorate::repair::Report;
+use quorate::platform::env::bugs;
+use quorate::platform::storage::Keyspace;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId, PartitionId};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::time::{self, SimTime};
-use quorate::storage::Keyspace;
-use quorate::types::{Bucket, Key, ObjectId, PartitionId};
 
 use crate::sweep::scenario_seeds;
 
@@ -63,7 +63,7 @@ async fn run_scrub(cluster: &Cluster, machine: usize) -> Report {
 fn is_intact(cluster: &Cluster, machine: usize) -> bool {
     let node = cluster.node(machine).unwrap();
     let readable = |keyspace| {
-        let storage = node.replica().storage();
+        let storage = node.replica().storage().clone();
         storage.scan(keyspace, std::ops::Bound::Unbounded, std::ops::Bound::Unbounded).all(|entry| entry.is_ok())
     };
     node.replica().health().is_healthy() && Keyspace::ALL.into_iter().all(readable)

@@ -5,21 +5,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::env::{BoxFuture, bugs};
 use quorate::kv::admin::BucketAdmin as _;
 use quorate::kv::{
     Error, ErrorCode, FloorToken, KeyPage, Kv, Lifetime, ListOptions, Outcome, ReadAnswer, ReadOptions, Value,
     WriteAnswer, WriteOptions,
 };
 use quorate::node::Node;
-use quorate::quorum::Level;
+use quorate::platform::env::{BoxFuture, bugs};
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, ObjectId};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup, TokenDecoder};
 use quorate::sim::drive::{Options, RunScenario, run};
 use quorate::sim::faults::SimFaultKind;
 use quorate::sim::layouts::settled;
 use quorate::sim::net::{CrashKind, Link};
 use quorate::sim::workload::Decode as _;
-use quorate::types::{Bucket, ObjectId};
 
 use crate::harness::{
     SECOND, id, kill_and_wait, owners_and_fallbacks, put as put_sloppily, restart_and_converge, sim, start_cluster,

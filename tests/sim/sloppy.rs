@@ -4,13 +4,13 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use quorate::env::bugs;
 use quorate::kv::{ErrorCode, Outcome, WriteOptions};
 use quorate::node::Config;
-use quorate::quorum::{Level, Role};
+use quorate::platform::env::bugs;
+use quorate::platform::storage::Keyspace;
+use quorate::protocol::quorum::{Level, Role};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::net::CrashKind;
-use quorate::storage::Keyspace;
 
 use crate::harness::{
     SECOND, hint_dropping, id, kill_and_wait, machine, owners_and_fallbacks, put, quorum_hint_count, read,
@@ -116,7 +116,7 @@ fn fallback_with_corrupt_hint_forwards_write_to_next_fallback() {
             put(&cluster, fallbacks[0], "k", "one", Level::Any, None).await.unwrap();
             // Wait until the hints for the other owners are stored.
             time.sleep(5 * SECOND).await;
-            let replica = cluster.node(fallbacks[0]).unwrap().replica().clone();
+            let replica = cluster.node(fallbacks[0]).unwrap().replica();
             for owner in replica.hints().targets().into_keys() {
                 for (stored, _) in replica.hints_of(owner, Bytes::new(), 10).await.unwrap().entries {
                     let key = [&owner.as_bytes()[..], &stored].concat();

@@ -5,23 +5,23 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use quorate::cluster::ProposalOutcome;
-use quorate::env::bugs;
-use quorate::gc::Epoch;
+use quorate::dynamo::cluster::ProposalOutcome;
+use quorate::dynamo::repair::execute_gc_step;
+use quorate::dynamo::replica::name_of;
 use quorate::kv::admin::layouts::{CommitRequest, LayoutAdmin as _, PlanRequest};
 use quorate::kv::admin::{BucketAdmin as _, BucketSpec, NodeView as _, Precondition, WorkerAdmin as _, WorkerCommand};
 use quorate::kv::{ErrorCode, Outcome, ReadOptions, WriteOptions};
-use quorate::quorum::{Level, Role};
-use quorate::repair::execute_gc_step;
-use quorate::replica::name_of;
-use quorate::ring::live::replicas_of;
-use quorate::ring::{Layout, change};
+use quorate::platform::env::bugs;
+use quorate::platform::storage::Durability;
+use quorate::platform::transport::messages::gc::GcRequest;
+use quorate::protocol::gc::Epoch;
+use quorate::protocol::quorum::{Level, Role};
+use quorate::protocol::ring::live::replicas_of;
+use quorate::protocol::ring::{Layout, change};
+use quorate::protocol::types::{Bucket, PartitionId, StoreId};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::layouts::settled as await_stable_layout;
 use quorate::sim::net::CrashKind;
-use quorate::storage::Durability;
-use quorate::transport::messages::gc::GcRequest;
-use quorate::types::{Bucket, PartitionId, StoreId};
 
 use crate::harness::{
     SECOND, hint_dropping, id, kill_and_wait, machine, owners_and_fallbacks, put, quorum_hint_count, read,
@@ -197,7 +197,7 @@ async fn clear_partitions(cluster: &Cluster, machine: usize) -> BTreeSet<Partiti
     let mut clear = BTreeSet::new();
     for partition in snapshot.newest().grid().partitions() {
         let request = GcRequest::status_query(partition.0, Epoch::FIRST);
-        let reported = execute_gc_step(node.replica(), &snapshot, |_| true, request).await.unwrap();
+        let reported = execute_gc_step(&node.replica(), &snapshot, |_| true, request).await.unwrap();
         let is_owner = replicas_of(snapshot.newest(), partition, None).contains(store(cluster, machine));
         clear.extend((!is_owner && !reported.leftover && !reported.keeps).then_some(partition));
     }

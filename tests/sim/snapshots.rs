@@ -7,14 +7,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate::env::{Tasks, bugs};
+use quorate::dynamo::replica::name_of;
 use quorate::kv::admin::layouts::{CommitRequest, LayoutAdmin as _, OperationView, PlanRequest};
 use quorate::kv::admin::{BucketAdmin as _, NodeView as _, SnapshotAdmin as _, SnapshotRequest};
 use quorate::kv::{Kv as _, ReadOptions, WriteOptions};
-use quorate::quorum::Level;
-use quorate::replica::name_of;
-use quorate::ring::restored::{AddressOverrides, RestoredLayouts, restored};
-use quorate::ring::{Layout, change};
+use quorate::platform::env::{Tasks, bugs};
+use quorate::platform::transport::CallResponse;
+use quorate::platform::transport::messages::snapshot::{SnapshotRequestStep, SnapshotStepReply};
+use quorate::platform::transport::messages::{Reply, ReplyBody, RequestBody};
+use quorate::protocol::quorum::Level;
+use quorate::protocol::ring::restored::{AddressOverrides, RestoredLayouts, restored};
+use quorate::protocol::ring::{Layout, change};
+use quorate::protocol::snapshot::Manifest;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 use quorate::sim::check::{collected, lost};
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::drive::runner;
@@ -22,11 +27,6 @@ use quorate::sim::history::{Event, Line, Recorder};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::SimTime;
 use quorate::sim::workload::{self, Plan, Runner};
-use quorate::snapshot::Manifest;
-use quorate::transport::CallResponse;
-use quorate::transport::messages::snapshot::{SnapshotRequestStep, SnapshotStepReply};
-use quorate::transport::messages::{Reply, ReplyBody, RequestBody};
-use quorate::types::{Bucket, Key, ObjectId};
 
 use crate::gc::sim;
 use crate::intercept::{Call, Response, intercepting};
@@ -118,7 +118,7 @@ fn restore(old: &Cluster, name: &str, from: usize, restored_layouts: &RestoredLa
     let (copy, _) = old.disk(from, |disk| disk.copy_made(name)).unwrap();
     cluster.disk(to, |disk| {
         disk.become_copy(&copy);
-        quorate::cluster::restore(&disk.open().unwrap(), restored_layouts).unwrap();
+        quorate::dynamo::cluster::restore(&disk.open().unwrap(), restored_layouts).unwrap();
     });
 }
 
@@ -141,7 +141,7 @@ pub(crate) async fn restore_cluster(time: SimTime, old: &Cluster, name: &str, se
     Some(cluster)
 }
 
-fn cluster_id(cluster: &Cluster, machine: usize) -> quorate::types::ClusterId {
+fn cluster_id(cluster: &Cluster, machine: usize) -> quorate::protocol::types::ClusterId {
     cluster.node(machine).unwrap().layouts().newest().unwrap().cluster()
 }
 
@@ -411,7 +411,7 @@ fn failed_snapshot_is_removed_and_blocks_nothing() {
 
         let _ = begin(&cluster, 0, "s");
         assert!(cluster.until(10 * SECOND, || copied(0) && copied(1)).await);
-        let is_blocking = |machine: usize| cluster.node(machine).unwrap().replica().snapshot_in_progress();
+        let is_blocking = |machine: usize| cluster.node(machine).unwrap().replica().recovery().snapshot_in_progress();
         assert!(!is_blocking(1) && is_blocking(2), "a member's part ends with its copy");
         cluster.crash(0, CrashKind::PowerCut);
         assert!(
@@ -507,7 +507,7 @@ fn a_restored_cluster_that_meets_the_old_one_stays_apart() {
         cluster.start_all().await;
         let is_serving = |machine: usize| {
             let node = cluster.node(machine).unwrap();
-            node.join_state() == quorate::cluster::JoinState::Serving && node.replica().health().is_healthy()
+            node.join_state() == quorate::dynamo::cluster::JoinState::Serving && node.replica().health().is_healthy()
         };
         assert!(cluster.until(2 * MINUTE, || (0..6).all(is_serving)).await, "{:?}", cluster.health_problems());
         write(3, "since", "new").await;
@@ -541,7 +541,7 @@ fn quorum_writes_survive_loss_of_one_member_snapshot() {
             again.start(index).await.unwrap();
         }
         let is_serving =
-            |machine: usize| again.node(machine).unwrap().join_state() == quorate::cluster::JoinState::Serving;
+            |machine: usize| again.node(machine).unwrap().join_state() == quorate::dynamo::cluster::JoinState::Serving;
         assert!(again.until(MINUTE, || is_serving(0) && is_serving(1)).await);
         let node = again.node(0).unwrap();
         let plan = node.plan(PlanRequest { remove: vec!["n2".into()], ..PlanRequest::default() }).await.unwrap();

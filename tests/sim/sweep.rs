@@ -5,7 +5,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use quorate::env::Entropy;
+use quorate::platform::env::Entropy;
 
 /// Returns whether `QUORATE_FULL=1` is set.
 pub(crate) fn is_full() -> bool {

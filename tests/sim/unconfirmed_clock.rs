@@ -2,10 +2,11 @@
 
 use quorate::kv::admin::{ClockConfirmation, NodeView as _};
 use quorate::listing::ListOptions;
+use quorate::options::{Lifetime, WriteOptions, WriteRequest};
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
 use quorate::transactions::TransactionRequest;
-use quorate::{Error, ErrorCode, Level, Lifetime, Outcome, WriteOptions, WriteRequest};
+use quorate::{Error, ErrorCode, Level, Outcome};
 use serde_json::json;
 
 use crate::harness::{SECOND, sim};

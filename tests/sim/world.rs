@@ -3,15 +3,16 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate::cluster::LayoutSnapshot;
+use quorate::dynamo::cluster::LayoutSnapshot;
 use quorate::kv::admin::NodeView as _;
+use quorate::options::ReadOptions;
+use quorate::platform::transport::messages::RequestBody;
+use quorate::platform::transport::{CallError, Transport};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::faults::SimFault;
 use quorate::sim::net::{CrashKind, Link};
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::RequestBody;
-use quorate::transport::{CallError, Transport};
-use quorate::{Bucket, Error, Key, ObjectId, ReadOptions};
+use quorate::{Bucket, Error, Key, ObjectId};
 
 use crate::harness::{SECOND, start_cluster};
 use crate::intercept::{Call, Response, intercept};
@@ -48,7 +49,7 @@ fn send_unless_lost(call: Call, time: SimTime, firewall: &Mutex<Firewall>, loses
     if let Some(wait) = firewall.lock().unwrap().blocked_for(&call) {
         return Box::pin(async move {
             time.sleep(wait).await;
-            Err(CallError::NotSent("blocked by a firewall".to_owned()))
+            Err(CallError::not_sent("blocked by a firewall"))
         });
     }
     let loses = loses.lock().unwrap().clone();
@@ -185,7 +186,7 @@ macro_rules! needs {
     ($($scenario:ident: $($bug:ident),+;)+) => {
         mod holds_only_with_its_rules {
             #[allow(unused_imports, reason = "a table may name only one kind of bug")]
-            use quorate::env::{bugs::*, unstable::*};
+            use quorate::platform::env::{bugs::*, unstable::*};
 
             $(#[test]
             fn $scenario() {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use quorate::client::Client;
 use quorate::kv::{Kv, ReadOptions, WriteOptions};
-use quorate::quorum::Level;
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 
 /// Maximum number of concurrent requests.
 const CONCURRENCY: usize = 48;

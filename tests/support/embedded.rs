@@ -1,10 +1,10 @@
 //! In-process nodes with in-memory storage, connected over loopback TCP.
 
-use quorate::cluster::JoinState;
+use quorate::dynamo::cluster::JoinState;
+use quorate::dynamo::replica;
 use quorate::kv::admin::NodeView;
 use quorate::node::{Config, Node};
-use quorate::replica;
-use quorate::ring::Grid;
+use quorate::protocol::ring::Grid;
 
 use super::ports::free_addresses;
 use super::wait::until;

@@ -5,6 +5,12 @@ use std::process::Command;
 
 use super::process::{stderr, stdout};
 
+/// Reads a page. `QUORATE_CHECKOUT` selects another checkout, such as that of the previous release.
+pub(crate) fn read_page(name: &str) -> String {
+    let checkout = std::env::var_os("QUORATE_CHECKOUT").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
+    std::fs::read_to_string(std::path::Path::new(&checkout).join(name)).unwrap()
+}
+
 /// Returns the lines of each `sh run` block.
 fn blocks(page: &str) -> Vec<Vec<String>> {
     let mut found: Vec<Vec<String>> = Vec::new();

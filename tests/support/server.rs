@@ -5,8 +5,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use quorate::client::{Client, ClientConfig};
-use quorate::env::Env;
 use quorate::kv::admin::Status;
+use quorate::platform::env::Env;
 
 /// The ports of one node.
 #[derive(Clone, Debug)]

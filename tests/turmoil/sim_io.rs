@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use quorate::env::{Blocking, BoxFuture, Buggify, Clock, Entropy, Env, Tasks};
+use quorate::platform::env::{Blocking, BoxFuture, Buggify, Clock, Entropy, Env, Tasks};
+use quorate::platform::transport::tcp::{Listener, Net, Stream};
+use quorate::protocol::types::{Mono, Wall};
 use quorate::sim::time::START;
-use quorate::transport::tcp::{Listener, Net, Stream};
-use quorate::types::{Mono, Wall};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use turmoil::net::{TcpListener, TcpStream};
@@ -228,17 +228,12 @@ impl Listener for SimListener {
     }
 }
 
-impl axum::serve::Listener for SimListener {
+impl quorate::server::http::Accept for SimListener {
     type Io = Socket;
-    type Addr = SocketAddr;
 
-    async fn accept(&mut self) -> (Self::Io, Self::Addr) {
-        let (stream, from) = self.0.accept().await.expect("turmoil's accept does not fail");
-        (Socket::new(stream, Arc::clone(&self.1), false).expect("a connected socket has both addresses"), from)
-    }
-
-    fn local_addr(&self) -> io::Result<Self::Addr> {
-        self.0.local_addr()
+    async fn accept(&mut self) -> (Self::Io, Option<SocketAddr>) {
+        let (stream, _) = self.0.accept().await.expect("turmoil's accept does not fail");
+        (Socket::new(stream, Arc::clone(&self.1), false).expect("a connected socket has both addresses"), None)
     }
 }
 

@@ -7,11 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate::env::{BoxFuture, Buggify, Entropy, Env};
-use quorate::transport::messages::{CopyStatus, Read, ReadReply, Reply, ReplyBody, Request, RequestBody, Target};
-use quorate::transport::tcp::{TcpConfig, TcpTransport};
-use quorate::transport::{CallError, Handler, Hello, Transport};
-use quorate::types::{Incarnation, NodeId, StoreId};
+use quorate::platform::env::{BoxFuture, Buggify, Entropy, Env};
+use quorate::platform::transport::messages::{
+    CopyStatus, Read, ReadReply, Reply, ReplyBody, Request, RequestBody, Target,
+};
+use quorate::platform::transport::tcp::{TcpConfig, TcpTransport};
+use quorate::platform::transport::{CallError, Handler, Hello, Transport};
+use quorate::protocol::types::{Incarnation, NodeId, StoreId};
 
 use crate::children::{self, Job, Outcome};
 use crate::harness::Test;
@@ -147,7 +149,7 @@ async fn one_call(transport: Arc<TcpTransport>, me: usize, to: usize, name: Stri
         Err(CallError::NotSent(_) | CallError::Busy(_)) => "not sent",
         Err(CallError::Lost(_)) => "lost",
         Err(CallError::TimedOut) => "timed out",
-        Err(CallError::Rejected(reason) | CallError::OtherCluster(reason)) => panic!("{name} was rejected: {reason}"),
+        Err(reason @ (CallError::Rejected(_) | CallError::OtherCluster(_))) => panic!("{name} was rejected: {reason}"),
     };
     if result.as_ref().is_err_and(CallError::is_definitely_undelivered) {
         journal.unseen.push(name.clone());

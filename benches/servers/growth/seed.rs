@@ -7,13 +7,15 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
-use quorate::causality::{MergeRules, Object, Payload, Supersedes, Write, digest_of_record, encode_object, write};
-use quorate::merkle::{LEAVES, NO_EXPIRY_HOUR, leaf_element};
-use quorate::replica::Place;
-use quorate::ring::Grid;
-use quorate::storage::rocks::{RocksOptions, RocksStorage};
-use quorate::storage::{Batch, Durability, Keyspace, Maintenance, Storage};
-use quorate::types::{ActorId, Bucket, Key, ObjectId, Stamp, Wall};
+use quorate::dynamo::replica::Place;
+use quorate::platform::storage::rocks::{RocksOptions, RocksStorage};
+use quorate::platform::storage::{Batch, Durability, Keyspace, Maintenance, Storage};
+use quorate::protocol::causality::{
+    MergeRules, Object, Payload, Supersedes, Write, digest_of_record, encode_object, write,
+};
+use quorate::protocol::merkle::{LEAVES, NO_EXPIRY_HOUR, leaf_element};
+use quorate::protocol::ring::Grid;
+use quorate::protocol::types::{ActorId, Bucket, Key, ObjectId, Stamp, Wall};
 use tokio::sync::mpsc;
 
 use super::records::{self, BUCKET, Random};

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate::storage::rocks::DIRECTORY;
+use quorate::platform::storage::rocks::DIRECTORY;
 use tokio::time::sleep;
 
 use super::api::{Api, wait_for};

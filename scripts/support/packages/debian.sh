@@ -14,7 +14,7 @@ section_debian() {
 section_upgrade() {
   need_machine_image
   need_package
-  [ -e "$STORE/quorate_0.6.0_amd64.deb" ] || package_release 0.6.0
+  [ -e "$STORE/quorate_${PREVIOUS_RELEASE}_amd64.deb" ] || package_release "$PREVIOUS_RELEASE"
   isolate test_upgrade
 }
 
@@ -26,7 +26,7 @@ package_release() (
   sources=$(mktemp -d)
   git archive "$(commit_of "$1")" | tar -x -C "$sources"
   archive_libraries "$QUORATE_RELEASES/quorate-$1" >"$STORE/libraries-$1.tar"
-  "$sources/scripts/deb" --binary "$QUORATE_RELEASES/quorate-$1" --output "$STORE"
+  "$sources/scripts/build" deb --binary "$QUORATE_RELEASES/quorate-$1" --output "$STORE"
   rm -rf "$sources"
 )
 
@@ -197,13 +197,13 @@ test_upgrade() {
   local name other=gamma
   boot_machines
   for name in "${MACHINES[@]}"; do
-    ssh "$name" 'tar -x -C /usr/local/lib --transform "s|.*/||" && ldconfig' <"$STORE/libraries-0.6.0.tar"
+    ssh "$name" 'tar -x -C /usr/local/lib --transform "s|.*/||" && ldconfig' <"$STORE/libraries-$PREVIOUS_RELEASE.tar"
   done
-  deploy "$STORE/quorate_0.6.0_amd64.deb"
+  deploy "$STORE/quorate_${PREVIOUS_RELEASE}_amd64.deb"
   quorate snapshot create --name before-upgrade
   for name in "${MACHINES[@]}"; do
     step "upgrading $name"
-    runs_version "$name" 0.6.0
+    runs_version "$name" "$PREVIOUS_RELEASE"
     without_failures "$other" upgrade_machine "$name"
     runs_version "$name" "$(dpkg-deb --field "$PACKAGE" Version)"
     other=$name

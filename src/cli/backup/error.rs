@@ -115,8 +115,8 @@ pub(crate) enum ArchiveError {
     OtherPrefix(String),
     #[error("{0}")]
     Omitted(String),
-    #[error("the node cannot report complete pages of a change feed")]
-    OldNode,
+    #[error("the change feed did not report the period that its page covers")]
+    NoCoverage,
     #[error("this machine's clock differs from the cluster's by {0:.1?}, so the follower stores nothing")]
     ClockSkew(Duration),
 }

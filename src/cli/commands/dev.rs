@@ -241,13 +241,13 @@ fn node_settings(
     if let Some(regions) = &args.regions {
         settings.config.node.region = regions.region_of(node.into()).to_string();
     }
-    settings.options_mut().redis.listen = Some(address(3));
+    settings.options.redis.listen = Some(address(3));
     settings.config.node.seeds = if args.nodes > 1 { seeds.to_vec() } else { Vec::new() };
 
     settings.apply_flags(&args.settings).map_err(usage_failure)?;
-    settings.options_mut().cache.allowed_origins.extend_from_slice(&args.allow_origin);
+    settings.options.cache.allowed_origins.extend_from_slice(&args.allow_origin);
     if let Some(rate) = args.staleness_sample {
-        settings.options_mut().staleness_sample = rate;
+        settings.options.staleness_sample = rate;
     }
     settings.resolve().map_err(usage_failure)
 }

@@ -333,13 +333,7 @@ struct NodeFaults {
 }
 
 async fn node_faults(client: &Client) -> Result<NodeFaults, Error> {
-    let general = client.faults().await?;
-    let storage = match client.disk_fault().await {
-        // Releases before 0.4.0 lack the route.
-        Err(error) if error.code == ErrorCode::Unexpected => DiskFaultView::default(),
-        result => result?,
-    };
-    Ok(NodeFaults { general, storage })
+    Ok(NodeFaults { general: client.faults().await?, storage: client.disk_fault().await? })
 }
 
 async fn show(args: &AdminArgs) -> Result<(), Failure> {

@@ -15,8 +15,7 @@ use crate::cli::support::output::{Exit, Failure, Format, OutputStyle, note, prin
 use crate::client::Client;
 use crate::kv::admin::BucketView;
 use crate::kv::folders::Listed;
-use crate::kv::wire::KeyDocument;
-use crate::kv::wire::range::{FolderDocument, RangeKeyDocument};
+use crate::kv::wire::{FolderDocument, KeyDocument};
 use crate::kv::{GapsSeen, KeyGap, KeyView, ListCursor, ListOptions, ListRange, MAX_PAGE_KEYS};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Key, escape};
@@ -178,7 +177,7 @@ async fn list_buckets(client: &Client, connection: &ConnectionArgs) -> Result<()
 fn render_range(entries: &[Listed], output: Option<Format>, raw: bool) -> Result<Vec<u8>, Failure> {
     if output == Some(Format::Json) {
         let line = |entry: &Listed| match entry {
-            Listed::Key(key) => json_lines(once(RangeKeyDocument::from(key))),
+            Listed::Key(key) => json_lines(once(KeyDocument::from(key))),
             Listed::Folder(folder) => json_lines(once(FolderDocument::from(folder))),
         };
         return Ok(entries.iter().map(line).collect::<Result<Vec<_>, _>>()?.concat());

@@ -27,7 +27,7 @@ const BOOTSTRAP_DELAY: Duration = Duration::from_secs(2);
 
 pub(super) async fn server(args: ServerArgs) -> Result<(), Failure> {
     let mut resolved = load(&args)?.resolve().map_err(settings_failure)?;
-    resolved.settings.options_mut().bootstrap_delay = BOOTSTRAP_DELAY;
+    resolved.settings.options.bootstrap_delay = BOOTSTRAP_DELAY;
     let logs = Logs::start(&resolved.settings.log, &resolved.settings.config.node.name)?;
     let signals = Signals::for_server()?;
     let hangup = listen_for(SignalKind::hangup())?;
@@ -100,9 +100,9 @@ impl Process {
             clients = settings.client_listen,
             admin = settings.admin_listen,
             peers = settings.peer_listen,
-            redis = settings.options().redis.listen,
+            redis = settings.options.redis.listen,
             data_dir =
-                (!settings.options().fleet.ephemeral).then(|| tracing::field::display(settings.data_dir.display())),
+                (!settings.options.fleet.ephemeral).then(|| tracing::field::display(settings.data_dir.display())),
             "listening"
         );
         let mut startup = std::pin::pin!(report_until_ready(&node, &self.manager, &settings.client_listen));
@@ -127,7 +127,7 @@ impl Process {
                             let name = &settings.config.node.name;
                             let clients = &settings.client_listen;
                             let admin = &settings.admin_listen;
-                            let scheme = settings.options().tls.scheme();
+                            let scheme = settings.options.tls.scheme();
                             let line = format!("{name} serves on {scheme}://{clients} (admin {scheme}://{admin})\n");
                             print_in_background(line);
                         }

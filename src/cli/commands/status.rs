@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn note_needs_no_attention() {
-        let note = HealthWarning { code: "join_ends_downgrade".into(), text: "why".into(), command: String::new() };
+        let note = HealthWarning { code: "archive_omits_keys".into(), text: "why".into(), command: String::new() };
         let text = render(&Status { attention: vec![note], ..Status::default() }, false, OutputStyle::plain());
         assert!(text.ends_with("Note: why\nNothing needs attention.\n"), "{text}");
     }

@@ -201,7 +201,7 @@ fn create(
     staged.commit(&format!("{text}{token}\n"))?;
     note(&format!("created token {name}, which cannot be shown again; {RELOAD_ADVICE}"));
     if let Some(expiry) = expiry {
-        note(&format!("it expires at {expiry}; nodes older than 0.6.0 refuse a file with such a token"));
+        note(&format!("it expires at {expiry}"));
     }
     Ok(())
 }

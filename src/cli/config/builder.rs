@@ -28,7 +28,7 @@ impl ResolvedSettings {
         let settings = &self.settings;
         let mut builder = builder
             .config(settings.config.clone())
-            .options(settings.options().clone())
+            .options(settings.options.clone())
             .peer_listen(&settings.peer_listen)
             .insecure(settings.insecure);
         builder.fixed_peer_address = true;

@@ -58,10 +58,10 @@ pub(super) fn check(settings: &Settings) -> Result<(), ConfigError> {
 
 /// Validates the certificate and token files, and rejects a TLS mode that would have no effect.
 fn check_security(settings: &Settings) -> Result<(), ConfigError> {
-    if settings.origins.given("node.tls.mode").is_some() && !settings.options().tls.is_enabled() {
+    if settings.origins.given("node.tls.mode").is_some() && !settings.options.tls.is_enabled() {
         return Err(ConfigError::new("node.tls.mode", "needs node.tls.cert_file, key_file and ca_file"));
     }
-    settings.options().load_security(&settings.config).map(drop)
+    settings.options.load_security(&settings.config).map(drop)
 }
 
 /// Checks that the listeners have distinct addresses.

@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     fn unknown_levels_are_translated_or_reported() {
-        assert_eq!(normalize("WARNING, quorate::peers = err"), "warn,quorate::peers=error");
+        assert_eq!(normalize("WARNING, quorate::dynamo = err"), "warn,quorate::dynamo=error");
         for kept in ["info,hyper", "quorate", "quorate::trace=trace"] {
             assert_eq!((normalize(kept).as_str(), unknown_level_warning(kept)), (kept, None));
         }

@@ -32,12 +32,12 @@ impl Settings {
         if self.origins.derived.contains("node.storage.open_files") {
             return ResourceOptions::MIN_DEFAULT_OPEN_FILES;
         }
-        self.options().resources.open_files
+        self.options.resources.open_files
     }
 
     /// Divides `node.memory` among the caches, buffers and limits whose size is not set.
     pub(super) fn divide_memory(&mut self) -> Result<(), SettingsError> {
-        let Some(shares) = self.options().resources.memory.map(MemoryShares::of) else { return Ok(()) };
+        let Some(shares) = self.options.resources.memory.map(MemoryShares::of) else { return Ok(()) };
         [
             ("node.storage.write_buffers", shares.write_buffers),
             ("node.cache.blocks", shares.blocks),
@@ -142,7 +142,7 @@ mod tests {
     fn explicit_sizes_win_over_the_budget_and_survive_a_reload() {
         let settings = resolved(&[("node.memory", "540MiB"), ("node.cache.blocks", "32MiB")]).unwrap();
         let node = &settings.config.node;
-        let options = settings.options();
+        let options = &settings.options;
         let sizes = [node.block_cache, node.record_cache, options.cache.size, options.resources.write_buffers];
         assert_eq!(sizes.map(|bytes| bytes >> 20), [32, 50, 100, 150]);
         assert_eq!(settings.with_reloadable_from(&resolved(&[]).unwrap()).unwrap().settings, settings);

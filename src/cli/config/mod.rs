@@ -1,7 +1,7 @@
 //! Server configuration, with precedence defaults < file < environment < flags.
 //!
 //! Values are applied key by key, so all sources follow the same rules and an error can name a value's source.
-//! [`Settings::resolve`] then runs the checks that span settings, such as requiring a secret for non-loopback
+//! `Settings::resolve` then runs the checks that span settings, such as requiring a secret for non-loopback
 //! listeners, and completes the [`node::Config`](crate::node::Config).
 
 mod builder;
@@ -29,17 +29,16 @@ use crate::protocol::types::nearest;
 use crate::server::http::AdminToken;
 use keys::{AppliesOn, KEYS, SECRET};
 pub(super) use log_filter::unknown_level_warning;
-pub use origins::Origins;
-pub use settings::{LogFormat, LogSettings, Settings};
+pub use settings::Settings;
+pub(crate) use settings::{LogFormat, LogSettings};
 pub(super) use show::{DOCUMENTED, EffectiveSetting, effective_settings, render_toml};
 use toml_keys::{flatten, key_line_numbers};
+pub use units::duration;
 pub(super) use units::is_loopback;
 use units::is_wildcard;
-pub use units::{duration, host_port, size};
+pub(crate) use units::{host_port, size};
 use value::RawValue;
 use variables::{StrayVariable, classify_variable};
-
-pub use crate::cli::compat::config_aliases::*;
 
 /// A configuration error. The message gives the value's source, its key, the problem and the valid values.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
@@ -48,11 +47,11 @@ pub struct SettingsError(String);
 
 /// Validated settings that a node can be started with.
 #[derive(Clone, Debug)]
-pub struct ResolvedSettings {
+pub(crate) struct ResolvedSettings {
     /// The settings, with derived names and addresses filled in.
-    pub settings: Settings,
+    pub(crate) settings: Settings,
     /// The token that admin requests must present, if any.
-    pub admin_token: Option<AdminToken>,
+    pub(crate) admin_token: Option<AdminToken>,
 }
 
 impl Settings {
@@ -119,6 +118,10 @@ impl Settings {
     }
 
     fn set(&mut self, key: &str, given: &RawValue, origin: &str) -> Result<(), SettingsError> {
+        if key == "cluster.min_format_version" {
+            return Err(SettingsError(format!("{origin}: {key} was removed in 0.9.0; delete it")));
+        }
+
         let Some((key, _, setter)) = KEYS.iter().find(|(candidate, ..)| *candidate == key) else {
             let nearest = nearest(key, KEYS.iter().map(|(known, ..)| *known)).unwrap_or_default();
             return Err(SettingsError(format!("{origin}: unknown setting {key}: did you mean {nearest}?")));
@@ -184,9 +187,9 @@ impl Settings {
     }
 
     /// Reads the secret files, validates the settings as a whole and fills in derived values.
-    pub fn resolve(mut self) -> Result<ResolvedSettings, SettingsError> {
+    pub(crate) fn resolve(mut self) -> Result<ResolvedSettings, SettingsError> {
         self.divide_memory()?;
-        if self.options().fleet.ephemeral {
+        if self.options.fleet.ephemeral {
             self.derive("cluster.partitions", &RawValue::Number(FleetOptions::PARTITIONS.into()), "cluster.ephemeral")?;
         }
         if let Some(path) = &self.secret_file {
@@ -201,7 +204,7 @@ impl Settings {
                 ));
             }
         }
-        if let Err(error) = self.options_mut().read_origin_headers() {
+        if let Err(error) = self.options.read_origin_headers() {
             return Err(self.invalid_setting(error.entry, None, error.problem));
         }
         let admin_token = self.read_admin_token()?;
@@ -222,7 +225,7 @@ impl Settings {
                 );
                 return Err(self.invalid_setting(key, None, problem));
             }
-            if key == "node.admin_listen" && admin_token.is_none() && self.options().access.tokens_file.is_none() {
+            if key == "node.admin_listen" && admin_token.is_none() && self.options.access.tokens_file.is_none() {
                 let problem = format!(
                     "{address} is not a loopback address, so the admin API needs a token; set \
                      node.admin_token_file, or use --insecure for testing"
@@ -252,7 +255,7 @@ impl Settings {
         self.requests.max_value = node.max_value;
         (self.requests.r, self.requests.w) = (self.config.cluster.r, self.config.cluster.w);
         self.serve.drain = self.shutdown_timeout;
-        let checked = check::check(&self).and_then(|()| self.config.check()).and_then(|()| self.options().check());
+        let checked = check::check(&self).and_then(|()| self.config.check()).and_then(|()| self.options.check());
         checked.map_err(|error| self.error_with_origin(&error))?;
         Ok(ResolvedSettings { settings: self, admin_token })
     }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::value::RawValue;
-use crate::node::NodeOptions;
 
 /// The raw value and source of each explicitly set key. A source is `file:line`, a variable name or the command line.
 #[derive(Clone, Default, Debug)]
@@ -11,14 +10,12 @@ pub struct Origins {
     given: BTreeMap<&'static str, (RawValue, String)>,
     /// The keys in `given` whose values follow from another setting.
     pub(super) derived: BTreeSet<String>,
-    /// Stored here because callers construct `Settings` field by field, so it cannot gain one.
-    pub(super) options: NodeOptions,
 }
 
 /// Ignores the sources, so that settings compare by value.
 impl PartialEq for Origins {
-    fn eq(&self, other: &Self) -> bool {
-        self.options == other.options
+    fn eq(&self, _: &Self) -> bool {
+        true
     }
 }
 

@@ -37,8 +37,10 @@ impl Default for LogSettings {
 /// All settings of a server process.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// The node's configuration. [`Settings::resolve`] fills in its name and addresses.
+    /// The node's configuration. `Settings::resolve` fills in its name and addresses.
     pub config: Config,
+    /// The settings of the node's optional features.
+    pub options: NodeOptions,
     /// The node's data directory.
     pub data_dir: PathBuf,
     /// The directory for snapshots (`node.snapshots.dir`).
@@ -76,17 +78,6 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Returns the settings of the node's optional features.
-    #[must_use]
-    pub fn options(&self) -> &NodeOptions {
-        &self.origins.options
-    }
-
-    /// Returns the settings of the node's optional features for modification.
-    pub fn options_mut(&mut self) -> &mut NodeOptions {
-        &mut self.origins.options
-    }
-
     /// Returns the key and address of each listener that is on.
     pub(in crate::cli) fn listeners(&self) -> impl Iterator<Item = (&'static str, &String)> {
         let always = [
@@ -94,7 +85,7 @@ impl Settings {
             ("node.admin_listen", &self.admin_listen),
             ("node.peer_listen", &self.peer_listen),
         ];
-        always.into_iter().chain(self.options().redis.listen.as_ref().map(|address| ("node.redis_listen", address)))
+        always.into_iter().chain(self.options.redis.listen.as_ref().map(|address| ("node.redis_listen", address)))
     }
 }
 
@@ -102,6 +93,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             config: Config::default(),
+            options: NodeOptions::default(),
             data_dir: "./quorate-data".into(),
             snapshots_dir: None,
             name: None,

@@ -81,7 +81,7 @@ pub(in crate::cli) fn effective_settings(settings: &Settings) -> Vec<EffectiveSe
     let node = &settings.config.node;
     let required = "required".to_owned();
     let follows = |key: &str| match key {
-        "node.tls.mode" if settings.options().tls.is_enabled() => Some((&required, "node.tls.cert_file")),
+        "node.tls.mode" if settings.options.tls.is_enabled() => Some((&required, "node.tls.cert_file")),
         "node.name" => Some((&node.name, "host name and peer port")),
         "node.advertise" => Some((&node.peer_address, "node.peer_listen")),
         "node.advertise_client" => Some((&node.client_address, "node.client_listen")),

@@ -193,6 +193,7 @@ fn environment_supports_all_value_types() {
 fn parse_errors_name_their_source() {
     let cases = [
         (from_file("[node]\nwieght = 1"), "q.toml:2: unknown setting node.wieght: did you mean node.weight?"),
+        (from_file("[cluster]\nmin_format_version = 5"), "q.toml:2: cluster.min_format_version was removed in 0.9.0"),
         (from_file("[node.limits]\nmax_values = '1MiB'"), "did you mean node.limits.max_value?"),
         (from_file("[node]\nweight = '1.5'"), "q.toml:2: node.weight: must be a whole number, got \"1.5\""),
         (from_file("[node]\nweight = -1"), "q.toml:2: node.weight: must be a whole number, got -1"),
@@ -322,10 +323,15 @@ fn secrets_and_tokens_come_from_files() {
     let resolved = resolve(&both).unwrap();
     assert_eq!(resolved.settings.config.cluster.secrets.len(), 2);
     assert!(resolved.admin_token.is_some());
-    for invalid in ["old token\nnew token\n", "old token\r\nnew token", "a\0token"] {
+    for (invalid, cause) in [
+        ("old token\nnew token\n", "a token is one line"),
+        ("old token\r\nnew token", "a token is one line"),
+        ("old token\x01", "a token is one line"),
+        ("old token\0", "NUL bytes"),
+    ] {
         std::fs::write(&token, invalid).unwrap();
         let refused = resolve(&[token_file]).unwrap_err();
-        assert!(refused.contains(token.to_str().unwrap()) && refused.contains("a token is one line"), "{refused}");
+        assert!(refused.contains(token.to_str().unwrap()) && refused.contains(cause), "{refused}");
         assert!(!refused.contains("new token") && !refused.contains("old token"), "{refused}");
     }
 }

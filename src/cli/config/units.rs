@@ -11,12 +11,12 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses a size with a binary or decimal unit: `512B`, `4KiB`, `2MB`.
-pub fn size(text: &str) -> Result<usize, String> {
+pub(crate) fn size(text: &str) -> Result<usize, String> {
     parse::size(text).map_err(|error| error.to_string())
 }
 
 /// Splits `host:port` into host and port. An IPv6 host must be in brackets.
-pub fn host_port(address: &str) -> Result<(&str, u16), String> {
+pub(crate) fn host_port(address: &str) -> Result<(&str, u16), String> {
     let to_error = || format!("must be host:port, such as 127.0.0.1:7400, got {address:?}");
     let (host, port) = address.rsplit_once(':').ok_or_else(to_error)?;
     let port = port.parse().ok().filter(|port| *port > 0).ok_or_else(to_error)?;

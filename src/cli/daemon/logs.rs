@@ -8,7 +8,6 @@ use tracing_subscriber::reload::Handle;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 
-use super::log_aliases;
 use crate::cli::config::{LogFormat, LogSettings, unknown_level_warning};
 use crate::cli::support::output::Failure;
 
@@ -67,28 +66,9 @@ fn warn_of_unknown_level(filter: &str) {
 
 fn parse(filter: &str) -> Result<EnvFilter, Failure> {
     let fallback = if unknown_level_warning(filter).is_some() { "info," } else { "" };
-    EnvFilter::builder().parse(format!("{fallback}{}", log_aliases::resolve(filter))).map_err(|error| {
+    EnvFilter::builder().parse(format!("{fallback}{filter}")).map_err(|error| {
         let text =
             format!("node.log.filter: must be a log level or a list of per-module levels, got {filter:?}: {error}");
         Failure::usage(text, "--set node.log.filter=info,quorate::dynamo=debug")
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use tracing::Level;
-    use tracing_subscriber::filter::Targets;
-
-    use super::*;
-
-    #[test]
-    fn released_module_paths_select_the_renamed_modules() {
-        let Ok(filter) = parse("warn,quorate::repair::mend=debug,quorate::repair::mend::behind=off") else {
-            panic!("the filter was rejected");
-        };
-        let targets: Targets = filter.to_string().parse().unwrap();
-        assert!(targets.would_enable("quorate::dynamo::repair::recovery", &Level::DEBUG));
-        assert!(!targets.would_enable("quorate::dynamo::repair::recovery::rollback", &Level::ERROR));
-        assert!(!targets.would_enable("quorate::dynamo::repair::gc", &Level::INFO));
-    }
 }

@@ -1,7 +1,6 @@
 //! The process around a running node: its listeners, logs, traces, configuration reload and service manager.
 
 pub(super) mod hosts;
-mod log_aliases;
 pub(super) mod log_queue;
 pub(super) mod logs;
 pub(super) mod notify;

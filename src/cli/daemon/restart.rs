@@ -24,7 +24,8 @@ impl RestartCheck {
             }
             node.env().clock.sleep(self.interval).await;
             self.interval = (self.interval * 2 + POLL_INTERVAL).min(MAX_CHECK_INTERVAL);
-            let check = node.replica().upkeep().maintain(|store| Ok(store.recovers_by_reopening()));
+            let replica = node.replica();
+            let check = replica.upkeep().maintain(|store| Ok(store.recovers_by_reopening()));
             if check.await.unwrap_or(false) {
                 return;
             }

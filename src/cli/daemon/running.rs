@@ -36,9 +36,9 @@ impl RunningNode {
     /// Applies the reloadable settings and returns which credentials changed. Invalid settings change nothing.
     pub(crate) fn reconfigure(&mut self, next: ResolvedSettings) -> Result<ChangedCredentials, ConfigError> {
         let ResolvedSettings { settings, admin_token } = next;
-        let policy = self.node.reloader().prepare_security(settings.options())?;
+        let policy = self.node.reloader().prepare_security(&settings.options)?;
         self.node.reconfigure(&settings.config)?;
-        self.node.reloader().set_options(settings.options());
+        self.node.reloader().set_options(&settings.options);
         crate::node::set_http_limits(&self.node, settings.requests, settings.serve);
         let new_token = self.admin_token.as_ref().zip(admin_token).is_some_and(|(old, new)| old.replace(&new));
         self.settings = settings;
@@ -66,7 +66,7 @@ impl RunningNode {
     }
 
     pub(crate) fn unclean_stop_advice(&self) -> &'static str {
-        if self.settings.options().fleet.ephemeral {
+        if self.settings.options.fleet.ephemeral {
             "run `quorate status` on another member; it reports data_lost if acknowledged writes may be lost"
         } else {
             "no acknowledged write is lost; the node resyncs with the other replicas on its next start"
@@ -88,7 +88,7 @@ fn listen_failure(address: &str, problem: &str, settings: &Settings) -> Failure 
     let (key, flag) = match address {
         _ if address == settings.client_listen => ("node.client_listen", "--client-listen"),
         _ if address == settings.admin_listen => ("node.admin_listen", "--admin-listen"),
-        _ if Some(address) == settings.options().redis.listen.as_deref() => ("node.redis_listen", "--redis-listen"),
+        _ if Some(address) == settings.options.redis.listen.as_deref() => ("node.redis_listen", "--redis-listen"),
         _ => ("node.peer_listen", "--peer-listen"),
     };
     let next = format!("choose another address with {flag} (or --base-port)");

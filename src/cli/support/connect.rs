@@ -11,7 +11,7 @@ use super::output::{Exit, Failure, shorten_error, warn};
 use super::text_file;
 use crate::cli::config::host_port;
 use crate::client::{Client, ClientBuildError, ClientBuilder, ClientConfig, ClientError};
-use crate::kv::admin::{MemberView, Status, WithDegraded};
+use crate::kv::admin::{Status, WithDegraded};
 use crate::platform::env::join::join_all;
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::parse;
@@ -124,17 +124,10 @@ pub(crate) async fn member_clients(args: &AdminArgs) -> Result<Vec<(String, Clie
     };
     let identified: BTreeMap<_, _> =
         join_all(args.admin.iter().map(identify)).await.into_iter().flatten().collect_map();
-    let conventional = |member: &MemberView| admin_url(&credentials.discovered_url(given, &member.addresses.client));
-    // Releases before 0.4.0 report no addresses.
-    let follows_convention = admin_addresses.is_empty()
-        && members
-            .iter()
-            .all(|member| identified.get(&member.name).is_none_or(|url| Some(url) == conventional(member).as_ref()));
     let mut clients = Vec::new();
     for member in &members {
         let reported = admin_addresses.get(&member.name).map(|address| credentials.discovered_url(given, address));
-        let guessed = if follows_convention { conventional(member) } else { None };
-        let url = identified.get(&member.name).cloned().or(reported).or(guessed);
+        let url = identified.get(&member.name).cloned().or(reported);
         let client = client_of(args, url)?;
         cluster.iter().for_each(|cluster| client.expect_member(cluster, &member.name));
         clients.push((member.name.clone(), client));

@@ -10,7 +10,8 @@ use super::args::ObjectArgs;
 use super::output::{Exit, Failure, Format, OutputStyle, explain_table, note, print_json, size, table};
 use crate::client::Client;
 use crate::kv::admin::plans::quoted;
-use crate::kv::{ETag, ReadAnswer, SiblingView, WriteAnswer, date};
+use crate::kv::wire::date;
+use crate::kv::{ETag, ReadAnswer, SiblingView, WriteAnswer};
 use crate::protocol::quorum::Explain;
 use crate::protocol::types::{ActorId, Bucket, Key, ObjectId, escape};
 

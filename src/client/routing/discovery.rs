@@ -23,7 +23,7 @@ use crate::protocol::types::Mono;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// The same during a layout change, or if no node responded.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The same if the endpoint serves no table, as releases before 0.3.0 do.
+/// The same if the endpoint serves no table, as when a proxy or the token's rights refuse it.
 const UNSUPPORTED_INTERVAL: Duration = Duration::from_secs(60);
 /// Time limit of one fetch, and of one address check.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,7 +1,7 @@
 //! Redis commands as pure functions of their keys' values and expiry.
 //!
-//! [`lookup`] finds a request's [`Command`] in the table. The listener runs the commands that concern a connection or
-//! all keys, and wraps the others in a [`Program`]. That runs at its key's proposer, or across keys as a transaction.
+//! `lookup` finds a request's `Command` in the table. The listener runs the commands that concern a connection or
+//! all keys, and wraps the others in a `Program`. That runs at its key's proposer, or across keys as a transaction.
 //!
 //! Imports go in one direction, down this list:
 //!

@@ -34,7 +34,7 @@ pub(crate) struct Program {
     pub(crate) watched: Option<Version>,
     /// The seed of random choices, such as those of `SPOP`.
     pub(crate) seed: u64,
-    /// The bytes of output that the caller has memory for. A proposer before 0.4.0 ignores it.
+    /// The bytes of output that the caller has memory for.
     pub(crate) room: Option<u64>,
     /// The limit on what scripts may add. It is not sent to a proposer, so in a full bucket they run as transactions.
     pub(crate) fullness: Fullness,

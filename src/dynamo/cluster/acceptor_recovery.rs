@@ -81,7 +81,7 @@ impl LayoutManager {
 
     /// Returns whether this store is barred from voting on the next layout after a rollback.
     #[must_use]
-    pub fn is_voting_suspended(&self) -> bool {
+    pub(crate) fn is_voting_suspended(&self) -> bool {
         self.inner.voting_suspended.load(Ordering::Acquire)
     }
 

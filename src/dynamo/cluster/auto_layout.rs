@@ -24,7 +24,7 @@ use crate::platform::transport::messages::addresses::{QueryReachability, Reachab
 use crate::protocol::ring::auto::agreement::Observations;
 use crate::protocol::ring::auto::rescue::{self, Rescue};
 use crate::protocol::ring::auto::{
-    AutoChange, AutoChangeInputs, AutoChangeReason, GIVE_UP_AFTER, JoinDeclined, find_auto_change,
+    AutoChange, AutoChangeInputs, AutoChangeReason, GIVE_UP_AFTER, JoinDeclined, next_auto_change,
 };
 use crate::protocol::ring::live::PendingStep;
 use crate::protocol::ring::risk::data_loss_risks;
@@ -109,7 +109,7 @@ impl Plan {
             pledged: situation.pledged,
             down_for,
         };
-        let AutoChange { proposal, declined, postponed } = find_auto_change(view, &seen);
+        let AutoChange { proposal, declined, postponed } = next_auto_change(view, &seen);
 
         let rescue = || {
             if !situation.is_complete {
@@ -245,7 +245,7 @@ impl AutoLayout {
             pending = None;
             if let Some(agreed) = self.agreed_observations(&snapshot, own).await
                 && let Some((reason, layout)) = self.plan(&snapshot, &agreed, &mut agreed_plan)
-                && let Ok(layout) = prepare_layout(&self.inner.manager, &self.inner.joiners, &snapshot, layout)
+                && let Ok(layout) = prepare_layout(&self.inner.manager, &snapshot, layout)
                 // The poll took time, in which the layout may have changed or completed.
                 && self.inner.manager.snapshot().is_some_and(|current| current.routes_like(&snapshot))
             {

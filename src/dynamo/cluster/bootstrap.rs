@@ -26,12 +26,12 @@ use crate::platform::env::{BoxFuture, Env};
 use crate::platform::transport::Hello;
 use crate::platform::transport::messages::addresses::{QueryReachability, Reachability};
 use crate::platform::transport::messages::layouts::{Layouts, WirePaxosReply};
-use crate::platform::transport::messages::probes::{ExclusionProbe, QueryFreeSpace, QueryRelease};
+use crate::platform::transport::messages::probes::QueryFreeSpace;
 use crate::platform::transport::messages::{Probe, ProbeReply, RefusalCode, Reply, ReplyBody, Request, RequestBody};
 use crate::protocol::ring::bootstrap::{
     Bootstrap, BootstrapParams, BootstrapStep, ProbeAnswer, ProbeResult, StartOptions, seedless,
 };
-use crate::protocol::ring::{Chain, Layout, Member, Release};
+use crate::protocol::ring::{Chain, Layout, Member};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{ClusterId, Setting};
 
@@ -42,13 +42,13 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Options for bootstrapping or joining a cluster.
 #[derive(Clone, Debug)]
-pub struct BootstrapOptions {
+pub(crate) struct BootstrapOptions {
     /// This node's member entry for the layout.
-    pub me: Member,
+    pub(crate) me: Member,
     /// Parameters for creating a new cluster.
-    pub terms: BootstrapParams,
+    pub(crate) terms: BootstrapParams,
     /// Whether to join an existing cluster automatically, instead of waiting for an operator's layout plan.
-    pub auto_join: Setting<bool>,
+    pub(crate) auto_join: Setting<bool>,
 }
 
 /// The settings that keep a node from serving in a second cluster (I-ONE).
@@ -83,7 +83,7 @@ impl ClusterEvidence {
 
 /// Service that bootstraps or joins a cluster, and handles peers' probe, layout and Paxos requests.
 #[derive(Clone)]
-pub struct ClusterService {
+pub(crate) struct ClusterService {
     inner: Arc<Inner>,
 }
 
@@ -113,14 +113,8 @@ impl std::fmt::Debug for ClusterService {
 }
 
 impl ClusterService {
-    /// Creates the service. It is idle until [`Self::bootstrap_or_join`] is called.
-    #[must_use]
-    pub fn new(env: &Env, peers: Peers, manager: LayoutManager, options: BootstrapOptions) -> Self {
-        Self::with_fleet(env, peers, manager, options, None, Precautions::default())
-    }
-
-    /// Like [`Self::new`]. With `fleet`, the node founds or joins a fleet.
-    pub(crate) fn with_fleet(
+    /// Creates the service, which is idle until [`Self::enter`] is called. With `fleet`, the node founds or joins a fleet.
+    pub(crate) fn new(
         env: &Env,
         peers: Peers,
         manager: LayoutManager,
@@ -129,8 +123,6 @@ impl ClusterService {
         Precautions { cluster_exists, bootstrap_delay, replaces }: Precautions,
     ) -> Self {
         peers.register(manager.clone(), reachability::serve);
-        peers.register((), |(), _, _: QueryRelease| async { Release::current().to_string() });
-        peers.register((), |(), _, _: ExclusionProbe| async {});
         peers.register(manager.inner.replica.clone(), |replica, _, _: QueryFreeSpace| async move {
             joiner_space::free_space(&replica)
         });
@@ -165,11 +157,6 @@ impl ClusterService {
         self.inner.is_fleet || seeds.len() == 1 || *bootstrap_expect > Some(seeds.len())
     }
 
-    /// Returns whether a new cluster gains from format version 5 before its first join, by compressing its files with zstd.
-    pub(crate) fn wants_format_5(&self) -> bool {
-        self.inner.manager.inner.replica.storage().maintenance().is_some()
-    }
-
     fn current_seeds(&self) -> Vec<String> {
         let mut seeds = self.inner.seeds.lock();
         if self.resolves_seeds() {
@@ -196,17 +183,12 @@ impl ClusterService {
 
     /// Returns the register of nodes waiting to join.
     #[must_use]
-    pub fn joiners(&self) -> &Joiners {
+    pub(crate) fn joiners(&self) -> &Joiners {
         &self.inner.joiners
     }
 
-    /// Runs until this node is a member and returns the newest layout. Returns `None` if it cannot join without
-    /// operator action.
-    pub async fn bootstrap_or_join(&self) -> Option<Layout> {
-        self.enter(None).await
-    }
-
-    /// Like [`Self::bootstrap_or_join`]. With `fleet`, it also returns once this node has become a guest.
+    /// Runs until this node is a member, or a guest of `fleet`, and returns the newest layout. Returns `None` if it cannot
+    /// join without operator action.
     pub(crate) async fn enter(&self, fleet: Option<&Fleet>) -> Option<Layout> {
         let inner = &self.inner;
         let discovery = fleet.map(Discovery::new);
@@ -226,10 +208,9 @@ impl ClusterService {
 
         let options = StartOptions {
             fleet_time: inner.is_fleet.then(|| inner.env.clock.wall()),
-            lowest_release: self.wants_format_5().then(Release::current),
             cluster_exists: inner.cluster_exists.is_some(),
         };
-        let (bootstrap, mut step) = Bootstrap::start_with(me, terms, directory, options);
+        let (bootstrap, mut step) = Bootstrap::start(me, terms, directory, options);
         *inner.bootstrap.lock() = Some(bootstrap);
 
         loop {
@@ -431,7 +412,7 @@ impl ClusterService {
             Err(_) => {}
         }
 
-        let result = match result {
+        match result {
             Ok(answer) => match answer.reply.into_body() {
                 Some(ReplyBody::Probed(probed)) => {
                     let result = self.interpret_probe_reply(&answer.from, probed);
@@ -443,15 +424,7 @@ impl ClusterService {
                 _ => ProbeResult::Busy,
             },
             Err(error) => ProbeResult::Silent(error.to_string()),
-        };
-
-        if matches!(result, ProbeResult::Fresh { .. }) && self.wants_format_5() {
-            match reachability::query_release(&self.inner.peers, seed).await {
-                Ok(release) => self.inner.bootstrap.lock().iter_mut().for_each(|it| it.on_seed_release(release)),
-                Err(error) => return ProbeResult::Silent(error.to_string()),
-            }
         }
-        result
     }
 
     fn interpret_probe_reply(&self, from: &Hello, probed: ProbeReply) -> ProbeResult {
@@ -507,13 +480,11 @@ impl ClusterService {
             let weight = probe.weight;
             self.inner.env.tasks.spawn(async move {
                 let replica = &inner.manager.inner.replica;
-                let (problem, release) = match reachability::check(&inner.peers, &layout, &joiner).await {
-                    Ok(release) => {
-                        (joiner_space::check(&inner.peers, replica, &layout, &joiner, weight).await, release)
-                    }
-                    Err(problem) => (Some(problem), None),
+                let problem = match reachability::check(&inner.peers, &layout, &joiner).await {
+                    Ok(()) => joiner_space::check(&inner.peers, replica, &layout, &joiner, weight).await,
+                    Err(problem) => Some(problem),
                 };
-                inner.joiners.record_check(&joiner, problem, release);
+                inner.joiners.record_check(&joiner, problem);
             });
         }
     }

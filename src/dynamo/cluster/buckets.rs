@@ -49,7 +49,7 @@ struct HashedTable {
 
 /// Manager of this node's copy of the gossiped bucket settings. Clones share state.
 #[derive(Clone)]
-pub struct BucketSettingsManager {
+pub(crate) struct BucketSettingsManager {
     inner: Arc<Inner>,
 }
 
@@ -63,8 +63,9 @@ struct Inner {
     flushing: tokio::sync::Mutex<()>,
 }
 
-/// The gossiped settings that the released [`BucketValues`] cannot gain.
-pub(crate) struct ExtraSettings<'a> {
+/// The new gossiped settings of a bucket.
+pub(crate) struct SettingsChange<'a> {
+    pub(crate) values: &'a BucketValues,
     pub(crate) cache: Option<&'a CacheSettings>,
     /// The request, for the guard rails that it names. The others stay as they are.
     pub(crate) guard_rails: Option<&'a BucketSpec>,
@@ -82,7 +83,7 @@ type NeedsMore<'a> = &'a (dyn Fn(&BTreeSet<StoreId>) -> bool + Sync);
 
 /// Error from reading or updating gossiped bucket settings.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum SettingsUpdateError {
+pub(crate) enum SettingsUpdateError {
     /// This node is not a cluster member.
     #[error("this node has not joined a cluster or was removed from it; send the request to a member")]
     NotServing,
@@ -152,7 +153,12 @@ fn settings_key(bucket: &Bucket) -> Bytes {
 
 impl BucketSettingsManager {
     /// Loads the bucket settings from the data directory.
-    pub fn load(env: &Env, replica: Replica, peers: Peers, manager: LayoutManager) -> Result<Self, StorageError> {
+    pub(crate) fn load(
+        env: &Env,
+        replica: Replica,
+        peers: Peers,
+        manager: LayoutManager,
+    ) -> Result<Self, StorageError> {
         let mut table = SettingsTable::default();
         for entry in meta_keys::scan(replica.storage().as_ref(), meta_keys::BUCKET_SETTINGS) {
             let (key, value) = entry?;
@@ -173,14 +179,14 @@ impl BucketSettingsManager {
 
     /// Returns the request defaults of the bucket with this id.
     #[must_use]
-    pub fn values(&self, bucket: &Bucket, id: u64) -> BucketValues {
+    pub(crate) fn values(&self, bucket: &Bucket, id: u64) -> BucketValues {
         let current = self.inner.current.load();
         if current.table.is_empty() { BucketValues::default() } else { current.table.values(bucket, id) }
     }
 
     /// Returns the stored settings of the bucket with this id, if any.
     #[must_use]
-    pub fn settings(&self, bucket: &Bucket, id: u64) -> Option<GossipedSettings> {
+    pub(crate) fn settings(&self, bucket: &Bucket, id: u64) -> Option<GossipedSettings> {
         self.inner.current.load().table.get(bucket).filter(|settings| settings.id() == id).cloned()
     }
 
@@ -194,7 +200,7 @@ impl BucketSettingsManager {
 
     /// Returns the table hash that this node advertises in gossip.
     #[must_use]
-    pub fn hash(&self) -> String {
+    pub(crate) fn hash(&self) -> String {
         format!("{:032x}", u128::from_be_bytes(self.inner.current.load().hash))
     }
 
@@ -372,7 +378,7 @@ impl BucketSettingsManager {
     }
 
     /// Reads the settings and layouts from a majority of members, so that this node has every acknowledged update.
-    pub async fn read_from_majority(&self, timeout: Duration) -> Result<(), SettingsUpdateError> {
+    pub(crate) async fn read_from_majority(&self, timeout: Duration) -> Result<(), SettingsUpdateError> {
         self.read_while(&|_| false, timeout).await.map(drop)
     }
 
@@ -385,32 +391,17 @@ impl BucketSettingsManager {
         self.send_to_members(&[], needs_more, self.inner.env.clock.now() + timeout).await
     }
 
-    /// Updates a bucket's request defaults and waits until a majority has flushed them. Call
+    /// Updates a bucket's gossiped settings and waits until a majority has flushed them. Call
     /// [`Self::read_from_majority`] first.
     ///
     /// The update is written even if the local values are equal, because it must supersede any earlier update that
     /// timed out and has not arrived here yet. `precondition` checks the current settings, atomically with the local
     /// write.
-    pub async fn change(
+    pub(crate) async fn change(
         &self,
         bucket: &Bucket,
         id: u64,
-        values: &BucketValues,
-        precondition: impl Fn(Option<&GossipedSettings>) -> bool + Send,
-        timeout: Duration,
-    ) -> Result<(), SettingsUpdateError> {
-        self.change_all(bucket, id, values, ExtraSettings { cache: None, guard_rails: None }, precondition, timeout)
-            .await
-            .map(drop)
-    }
-
-    /// Works like [`Self::change`], and also sets the settings that [`BucketValues`] lacks.
-    pub(crate) async fn change_all(
-        &self,
-        bucket: &Bucket,
-        id: u64,
-        values: &BucketValues,
-        ExtraSettings { cache, guard_rails }: ExtraSettings<'_>,
+        SettingsChange { values, cache, guard_rails }: SettingsChange<'_>,
         precondition: impl Fn(Option<&GossipedSettings>) -> bool + Send,
         timeout: Duration,
     ) -> Result<StoredSettings, SettingsUpdateError> {
@@ -447,7 +438,11 @@ impl BucketSettingsManager {
 
     /// Starts a task that fetches the table of any peer advertising a different hash. `gossip` returns the gossip
     /// snapshot, and `news` signals changes to it.
-    pub fn start_sync(&self, gossip: impl Fn() -> Arc<GossipSnapshot> + Send + 'static, news: watch::Receiver<u64>) {
+    pub(crate) fn start_sync(
+        &self,
+        gossip: impl Fn() -> Arc<GossipSnapshot> + Send + 'static,
+        news: watch::Receiver<u64>,
+    ) {
         self.inner.env.tasks.spawn(self.clone().run_sync(gossip, news));
     }
 

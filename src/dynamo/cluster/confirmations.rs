@@ -1,6 +1,6 @@
 //! Stores this node's layout confirmations (`ring::confirmation`), and chooses the members that a change may pass over.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,11 +8,10 @@ use prost::Message;
 
 use super::LayoutSnapshot;
 use super::layout_manager::{LayoutManager, LocalProgress};
-use super::releases::MemberReleases;
 use crate::dynamo::replica::ReplicaError;
 use crate::platform::storage::{Keyspace, Storage, meta_keys};
 use crate::protocol::ring::confirmation::{Confirmations, decide, set_optional_members};
-use crate::protocol::ring::{Chain, Release, Tracker};
+use crate::protocol::ring::{Chain, Tracker};
 use crate::protocol::types::StoreId;
 
 /// Time for which a change also waits for bystanders that are up. In a healthy cluster, every member then knows of a
@@ -25,8 +24,6 @@ pub(super) struct ConfirmationState {
     pub(super) own: Confirmations,
     /// The newest version on which this store may have decided without a record of it.
     undecided_after: u64,
-    /// The release that each member has last reported.
-    pub(super) releases: BTreeMap<StoreId, Release>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -37,23 +34,11 @@ struct Record {
     declined: Vec<u64>,
     #[prost(uint64, tag = "3")]
     undecided_after: u64,
-    /// The members with confirmations, which is all that release 0.5.0 keeps of `releases`.
-    #[prost(bytes = "bytes", repeated, tag = "4")]
-    upgraded: Vec<Bytes>,
-    #[prost(message, repeated, tag = "5")]
-    releases: Vec<ReleaseRecord>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct ReleaseRecord {
-    #[prost(bytes = "bytes", tag = "1")]
-    store: Bytes,
-    #[prost(string, tag = "2")]
-    release: String,
+    // Earlier releases stored the members' releases under tags 4 and 5.
 }
 
 impl ConfirmationState {
-    /// Loads the state. A store without one is new, or ran an older release whose `synced` counted as confirmations.
+    /// Loads the state. A store without one is new, or last ran a release before 0.5.0, whose `synced` counted as confirmations.
     pub(super) fn load(storage: &dyn Storage, chain: &Chain, tracker: &Tracker) -> Result<Self, ReplicaError> {
         let record = match storage.get(Keyspace::Meta, meta_keys::CONFIRMATIONS)? {
             Some(bytes) => Record::decode(bytes)
@@ -70,32 +55,21 @@ impl ConfirmationState {
             declined: record.declined.into_iter().collect(),
             ..Confirmations::default()
         };
-        let upgraded = record.upgraded.iter().map(|store| (store, Some(Release::CONFIRMATIONS)));
-        let releases = upgraded.chain(record.releases.iter().map(|it| (&it.store, Release::parse(&it.release))));
-        let releases = releases.filter_map(|(store, release)| StoreId::from_slice(store).zip(release)).collect();
-        Ok(Self { own, undecided_after: record.undecided_after, releases })
+        Ok(Self { own, undecided_after: record.undecided_after })
     }
 
     /// Encodes the state as a metadata key and value.
     fn entry(&self) -> (Bytes, Bytes) {
-        let bytes = |store: &StoreId| Bytes::copy_from_slice(store.as_bytes());
-        let upgraded = self.releases.iter().filter(|(_, release)| **release >= Release::CONFIRMATIONS);
         let record = Record {
             confirmed: self.own.confirmed.iter().copied().collect(),
             declined: self.own.declined.iter().copied().collect(),
             undecided_after: self.undecided_after,
-            upgraded: upgraded.map(|(store, _)| bytes(store)).collect(),
-            releases: self
-                .releases
-                .iter()
-                .map(|(store, release)| ReleaseRecord { store: bytes(store), release: release.to_string() })
-                .collect(),
         };
         (Bytes::from_static(meta_keys::CONFIRMATIONS), record.encode_to_vec().into())
     }
 
     /// Returns the state to flush next, if it differs. A store that `was_rolled_back` decides nothing.
-    fn next(&self, snapshot: &LayoutSnapshot, releases: &MemberReleases, was_rolled_back: bool) -> Option<Self> {
+    fn next(&self, snapshot: &LayoutSnapshot, was_rolled_back: bool) -> Option<Self> {
         let view = snapshot.view();
         let mut next = self.clone();
         if was_rolled_back {
@@ -106,7 +80,6 @@ impl ConfirmationState {
             next.own.declined.extend(decided.declined);
         }
 
-        next.releases = releases.retain_members(snapshot.newest());
         if next == *self {
             return None;
         }
@@ -119,11 +92,9 @@ impl ConfirmationState {
 /// for `age`.
 fn optional_members(
     snapshot: &LayoutSnapshot,
-    releases: &MemberReleases,
     age: Duration,
     can_report: impl Fn(StoreId) -> bool,
 ) -> BTreeSet<StoreId> {
-    let newest = snapshot.newest();
     let voters = snapshot.chain.voters();
     let has_majority = || 2 * voters.iter().filter(|(_, store)| can_report(*store)).count() > voters.len();
     // Without a majority, the status should name the members that are missing.
@@ -131,17 +102,7 @@ fn optional_members(
         return BTreeSet::new();
     }
 
-    let may_pass_over = |store| match releases.of(newest, store) {
-        Some(release) => release >= Release::CONFIRMATIONS,
-        // A joiner can fail before it has gossiped anything.
-        None => !newest.is_owner(store) && !can_report(store),
-    };
-    // An older release switches its reads only once every member is synced, and the others would refuse them.
-    let members = snapshot.member_stores();
-    if !members.clone().all(may_pass_over) {
-        return BTreeSet::new();
-    }
-    let optional = members.filter(|store| age >= BYSTANDER_WAIT || !can_report(*store));
+    let optional = snapshot.member_stores().filter(|store| age >= BYSTANDER_WAIT || !can_report(*store));
     optional.chain(snapshot.chain.removed_stores().iter().copied()).collect()
 }
 
@@ -156,7 +117,7 @@ impl LayoutManager {
 
         let up = inner.peers.up();
         let can_report = |store| store == inner.me || up.has_working_disk(store) && up.accepts_writes(store, false);
-        let optional = optional_members(snapshot, self.releases(), now.since(progress.newest_since.1), can_report);
+        let optional = optional_members(snapshot, now.since(progress.newest_since.1), can_report);
         if optional == snapshot.trackers.optional {
             return false;
         }
@@ -178,7 +139,7 @@ impl LayoutManager {
             return Ok(false);
         }
 
-        let Some(next) = progress.confirmations.next(snapshot, self.releases(), was_rolled_back) else {
+        let Some(next) = progress.confirmations.next(snapshot, was_rolled_back) else {
             return Ok(false);
         };
         inner.replica.persist_meta(vec![next.entry()]).await?;
@@ -217,7 +178,6 @@ pub(super) fn from_text(text: &str) -> Option<Confirmations> {
         live_from: words.next()?.parse().ok()?,
         confirmed: list(words.next()?)?,
         declined: list(words.next()?)?,
-        is_legacy: false,
     })
 }
 
@@ -227,7 +187,7 @@ mod tests {
 
     #[test]
     fn gossip_text_round_trips() {
-        let busy = Confirmations { live_from: 5, confirmed: [5, 7].into(), declined: [6].into(), is_legacy: false };
+        let busy = Confirmations { live_from: 5, confirmed: [5, 7].into(), declined: [6].into() };
         assert_eq!(to_text(&busy), "5 5,7 6");
         for confirmations in [busy, Confirmations::default()] {
             assert_eq!(from_text(&to_text(&confirmations)), Some(confirmations));

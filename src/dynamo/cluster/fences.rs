@@ -16,7 +16,7 @@ use tracing::debug;
 use super::LayoutManager;
 use super::layout_manager::POLL_INTERVAL;
 use crate::dynamo::replica::ReplicaError;
-use crate::kv::{Error, ErrorCode, Outcome};
+use crate::kv::{Error, ErrorCode, InternalCause, Outcome};
 use crate::platform::env::Bug;
 use crate::platform::storage::meta_keys;
 use crate::protocol::ring::Layout;
@@ -67,13 +67,14 @@ impl From<Fenced> for Error {
 pub(crate) struct HiddenWrite;
 
 impl HiddenWrite {
-    /// Returns the coordinator's error. No other write has its code, which survives forwarding.
+    /// Returns the coordinator's error, whose cause survives forwarding.
     pub(crate) fn error() -> Error {
-        Error::new(ErrorCode::LayoutConflict, Outcome::Unknown, Fenced::Created.to_string())
+        let error = Error::new(ErrorCode::NotServing, Outcome::Unknown, Fenced::Created.to_string());
+        Error { internal_cause: Some(InternalCause::HiddenWrite), ..error }
     }
 
     pub(crate) fn is_cause_of(error: &Error) -> bool {
-        error.code == ErrorCode::LayoutConflict
+        error.internal_cause == Some(InternalCause::HiddenWrite)
     }
 
     /// Returns the client's error, given that of the last attempt.

@@ -29,9 +29,9 @@ use super::{ClusterService, JoinState, Joiners, LayoutSnapshot, NodeContext, Pro
 use crate::kv::{Error, ErrorCode, ErrorReason};
 use crate::platform::env::Bug;
 use crate::platform::transport::messages::fleet::{ConfirmCopy, QueryFleet};
+use crate::protocol::ring::Layout;
 use crate::protocol::ring::fleet::rules::{RemovalInputs, URGENT_IF_SILENT, next_removal};
 use crate::protocol::ring::fleet::{self, FleetState, History, RegionalCopy, Removal, RemovalKind};
-use crate::protocol::ring::{Layout, Release};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{ClusterId, Mono, Setting};
 
@@ -354,13 +354,6 @@ impl Fleet {
         let mut removal = next_removal(snapshot.view(), &seen)?;
         if removal.kind == RemovalKind::Lossy && node.env.buggify.injects(Bug::RemoveDespiteRisk) {
             removal.kind = RemovalKind::Safe;
-        }
-
-        let newest = snapshot.newest();
-        let mut survivors = newest.members().iter().filter(|member| !removal.stores.contains(&member.store));
-        if survivors.any(|member| node.layout_manager.releases().of(newest, member.store) < Some(Release::LOSS_SCOPES))
-        {
-            removal.scope = None;
         }
         Some(removal)
     }

@@ -34,7 +34,7 @@ use crate::platform::transport::messages::{RefusalCode, Reply, ReplyBody, Reques
 use crate::platform::transport::{CallError, Hello};
 use crate::protocol::membership::{Delta, Digest, GossipEvent, GossipView, Name, ProcessRun, Push, ViewHash, choose};
 use crate::protocol::ring::confirmation::Confirmations;
-use crate::protocol::ring::{Layout, Member, Tracker};
+use crate::protocol::ring::{Layout, Member, Release, Tracker};
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, NodeId, StoreId, Wall};
@@ -107,7 +107,7 @@ enum ExchangeError {
     ForeignCluster,
 }
 
-// Attributes that are not in `NodeMetadata`, which cannot gain fields.
+// Attributes that change on their own schedule, or that only one reader decodes. The others are in `NodeMetadata`.
 const ADMIN_ADDRESS: &str = "admin_address";
 const CONFIRMATIONS: &str = "confirmations";
 const COPIED_PAGES: &str = "copied_pages";
@@ -127,7 +127,7 @@ pub(crate) struct MemoryReport {
 
 /// Service that runs gossip rounds and answers peers' gossip requests.
 #[derive(Clone)]
-pub struct Gossiper {
+pub(crate) struct Gossiper {
     inner: Arc<Inner>,
 }
 
@@ -160,7 +160,7 @@ impl std::fmt::Debug for Gossiper {
 impl Gossiper {
     /// Creates a gossiper that rejects gossip requests until [`Gossiper::begin`].
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         env: &Env,
         replica: Replica,
         peers: Peers,
@@ -189,7 +189,7 @@ impl Gossiper {
     }
 
     /// Starts gossip. Call once this node is a member and has passed the startup identity check.
-    pub fn begin(&self) {
+    pub(crate) fn begin(&self) {
         let identity = self.inner.replica.identity();
         let run = ProcessRun { generation: identity.generation(), boot: identity.boot() };
         let mut view = GossipView::new(identity.node(), run, self.inner.env.clock.now());
@@ -215,13 +215,13 @@ impl Gossiper {
 
     /// Returns the current snapshot of all nodes' metadata.
     #[must_use]
-    pub fn snapshot(&self) -> Arc<GossipSnapshot> {
+    pub(crate) fn snapshot(&self) -> Arc<GossipSnapshot> {
         self.inner.snapshot.load_full()
     }
 
     /// Subscribes to changes of the gossip snapshot.
     #[must_use]
-    pub fn watch(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch(&self) -> watch::Receiver<u64> {
         self.inner.changes.subscribe()
     }
 
@@ -250,6 +250,14 @@ impl Gossiper {
     /// Returns the `host:port` of a node's admin listener, if it has told it.
     pub(crate) fn admin_address_of(&self, node: NodeId) -> Option<String> {
         self.attribute(node, ADMIN_ADDRESS)
+    }
+
+    /// Returns the name of a member that last ran a release before the previous one. It can be down.
+    pub(crate) fn too_old_member(&self) -> Option<String> {
+        let (layout, gossip) = (self.inner.manager.newest()?, self.snapshot());
+        let release_of = |member: &Member| Release::parse(gossip.of(member.node)?.software.as_deref()?);
+        let is_too_old = |member: &&Member| release_of(member).is_some_and(|release| release < Release::PREVIOUS);
+        layout.members().iter().find(is_too_old).map(|member| member.name.clone())
     }
 
     /// Returns buckets of which a node has stranded keys.
@@ -514,12 +522,8 @@ impl Gossiper {
         let mut trackers: Vec<(StoreId, Tracker)> = Vec::new();
         let mut decisions = Vec::new();
         for (node, metadata) in nodes.filter_map(|node| Some((node, gossip.of(node)?))) {
-            self.record_release(metadata);
             let Some((store, tracker)) = metadata.store.zip(metadata.tracker.clone()) else { continue };
-            let decided = match self.attribute(node, CONFIRMATIONS) {
-                Some(text) => confirmations::from_text(&text),
-                None => metadata.predates_confirmations().then(|| Confirmations::of_legacy(&tracker)),
-            };
+            let decided = self.attribute(node, CONFIRMATIONS).and_then(|text| confirmations::from_text(&text));
             if store != self.inner.replica.identity().store() {
                 decisions.extend(decided.map(|decided| (store, decided)));
             }
@@ -531,11 +535,6 @@ impl Gossiper {
             let manager = self.inner.manager.clone();
             self.inner.env.tasks.spawn(async move { manager.merge_trackers(trackers).await });
         }
-    }
-
-    fn record_release(&self, metadata: &NodeMetadata) {
-        let peer = metadata.store.filter(|store| *store != self.inner.replica.identity().store());
-        self.inner.manager.releases().record(peer.zip(metadata.release()));
     }
 
     /// Handles gossip about this node that is newer than its own state, which proves that its data directory was rolled

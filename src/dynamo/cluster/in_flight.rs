@@ -67,7 +67,7 @@ pub struct InFlightGuard {
 
 /// Guard that registers an operation as collecting quorum responses until dropped.
 #[derive(Debug)]
-pub struct QuorumGuard {
+pub(crate) struct QuorumGuard {
     votes: Arc<OpenQuorums>,
     operation: (PartitionId, u64),
 }
@@ -112,7 +112,7 @@ impl InFlightOps {
 
     /// Returns the lowest layout version that an in-flight write is registered under, if any.
     #[must_use]
-    pub fn oldest(&self) -> Option<u64> {
+    pub(crate) fn oldest(&self) -> Option<u64> {
         self.register.lock().counts.keys().next().copied()
     }
 
@@ -124,7 +124,7 @@ impl InFlightOps {
 
     /// Registers an operation that will collect quorum responses for `partition`.
     #[must_use]
-    pub fn begin_quorum(&self, partition: PartitionId) -> QuorumGuard {
+    pub(crate) fn begin_quorum(&self, partition: PartitionId) -> QuorumGuard {
         let mut shard = self.votes.lock_shard(partition);
         shard.next += 1;
         let operation = (partition, shard.next);
@@ -134,13 +134,13 @@ impl InFlightOps {
 
     /// Returns the latest operation sequence number in the partition's lock shard.
     #[must_use]
-    pub fn latest_sequence(&self, partition: PartitionId) -> u64 {
+    pub(crate) fn latest_sequence(&self, partition: PartitionId) -> u64 {
         self.votes.lock_shard(partition).next
     }
 
     /// Waits until the partition's operations with sequence numbers up to `until` have finished. Later operations are
     /// ignored, so request deadlines bound the wait.
-    pub async fn wait_for_quorums(&self, partition: PartitionId, until: u64) {
+    pub(crate) async fn wait_for_quorums(&self, partition: PartitionId, until: u64) {
         // Register before checking: a finishing operation takes the lock first and reads the waiter count afterwards.
         let _waits = WaiterGuard::begin(&self.votes);
         loop {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::platform::env::{Clock, Env};
 use crate::platform::transport::Hello;
 use crate::platform::transport::messages::Probe;
-use crate::protocol::ring::{Member, Release};
+use crate::protocol::ring::Member;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, StoreId};
 
@@ -47,8 +47,6 @@ struct Check {
     /// Time of the last check, if it succeeded.
     passed_at: Option<Mono>,
     problem: Option<String>,
-    /// The joiner's release, if it is one that reports it.
-    release: Option<Release>,
 }
 
 impl std::fmt::Debug for Joiners {
@@ -93,23 +91,18 @@ impl Joiners {
         is_due
     }
 
-    pub(super) fn record_check(&self, hello: &Hello, problem: Option<String>, release: Option<Release>) {
+    pub(super) fn record_check(&self, hello: &Hello, problem: Option<String>) {
         let mut entries = self.entries.lock();
         if let Some(joiner) =
             entries.get_mut(&hello.store).filter(|joiner| joiner.member.peer_address == hello.peer_address)
         {
-            joiner.check =
-                Check { running: false, passed_at: problem.is_none().then(|| self.clock.now()), problem, release };
+            joiner.check = Check { running: false, passed_at: problem.is_none().then(|| self.clock.now()), problem };
         }
     }
 
     /// Returns the problem that the joiner's last reachability check has found.
     pub(super) fn problem_of(&self, store: StoreId) -> Option<String> {
         self.entries.lock().get(&store)?.check.problem.clone()
-    }
-
-    pub(super) fn release_of(&self, store: StoreId) -> Option<Release> {
-        self.entries.lock().get(&store)?.check.release
     }
 
     /// Returns whether the joiner waits for an operator's plan.

@@ -22,7 +22,6 @@ use super::enrolment::Enrolment;
 use super::fences::{FenceTable, WriteFences};
 use super::in_flight::InFlightOps;
 use super::layout_snapshot::LayoutSnapshot;
-use super::releases::MemberReleases;
 use super::transfer_activity::TransferActivity;
 use super::{DirectoryContents, JoinState};
 use crate::dynamo::peers::Peers;
@@ -38,7 +37,7 @@ use crate::protocol::paxos::Proposals;
 use crate::protocol::ring::fleet::is_foreign_removal;
 use crate::protocol::ring::sync::{FinishedTransfers, must_clear_partition, placements};
 use crate::protocol::ring::trackers::{OwnTracker, TrackerUpdate};
-use crate::protocol::ring::{Chain, ChainError, Layout, Release, Tracker, Trackers};
+use crate::protocol::ring::{Chain, ChainError, Layout, Tracker, Trackers};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono, PartitionId, StoreId};
 
@@ -90,7 +89,6 @@ pub(super) struct Inner {
     /// This node's running layout proposals.
     pub(super) proposals: Mutex<Proposals>,
     transfer_activity: TransferActivity,
-    releases: MemberReleases,
     join_state: watch::Sender<JoinState>,
     changes: watch::Sender<u64>,
     history_observer: OnceLock<HistoryObserver>,
@@ -117,7 +115,7 @@ pub enum AdoptChainError {
 ///
 /// # Errors
 /// Fails on a storage error or if the history cannot be decoded.
-pub fn stored_chain(storage: &dyn Storage) -> Result<Option<Chain>, ReplicaError> {
+pub(crate) fn stored_chain(storage: &dyn Storage) -> Result<Option<Chain>, ReplicaError> {
     let Some(bytes) = storage.get(Keyspace::Meta, meta_keys::LAYOUT_CHAIN)? else { return Ok(None) };
     Chain::decode(&bytes)
         .map(Some)
@@ -149,7 +147,6 @@ impl LayoutManager {
             voting_suspended: AtomicBool::new(false),
             proposals: Mutex::default(),
             transfer_activity: TransferActivity::default(),
-            releases: MemberReleases::default(),
             join_state: watch::channel(JoinState::Starting).0,
             changes: watch::channel(0).0,
             history_observer: OnceLock::new(),
@@ -214,8 +211,6 @@ impl LayoutManager {
         trackers.set_own(inner.me, &own);
         let confirmations = ConfirmationState::load(&**storage, &chain, &own)?;
         confirmations.own.merge_into(&mut trackers, inner.me, chain.live_from());
-        inner.releases.record(confirmations.releases.clone());
-        inner.releases.record([(inner.me, Release::current())]);
 
         let newest_since = (chain.newest().version(), inner.env.clock.now());
         *progress =
@@ -245,7 +240,7 @@ impl LayoutManager {
     }
 
     /// Borrows the layout snapshot without cloning its `Arc`. Hold the guard only briefly.
-    pub fn borrow_snapshot(&self) -> arc_swap::Guard<Option<Arc<LayoutSnapshot>>> {
+    pub(crate) fn borrow_snapshot(&self) -> arc_swap::Guard<Option<Arc<LayoutSnapshot>>> {
         self.inner.snapshot.load()
     }
 
@@ -277,7 +272,7 @@ impl LayoutManager {
             if *store == snapshot.me {
                 !self.inner.replica.health().unsynced().is_empty()
             } else {
-                up.get(*store).is_some_and(|peer| peer.flags().needs_recovery())
+                up.get(*store).is_some_and(|peer| peer.flags.needs_recovery)
             }
         };
         snapshot.member_stores().filter(needs_recovery).collect()
@@ -293,12 +288,8 @@ impl LayoutManager {
         &self.inner.transfer_activity
     }
 
-    pub(crate) fn releases(&self) -> &MemberReleases {
-        &self.inner.releases
-    }
-
     /// Sets the join state. `Refused` is final until the process restarts.
-    pub fn set_join_state(&self, join_state: JoinState) {
+    pub(crate) fn set_join_state(&self, join_state: JoinState) {
         self.inner.join_state.send_if_modified(|current| {
             let changed = *current != join_state && !matches!(current, JoinState::Refused(_));
             if changed {
@@ -610,7 +601,7 @@ impl LayoutManager {
     }
 
     /// Merges a peer's layout history into the local one. Returns whether anything changed.
-    pub async fn merge_chain(&self, other: &Chain) -> Result<bool, AdoptChainError> {
+    pub(crate) async fn merge_chain(&self, other: &Chain) -> Result<bool, AdoptChainError> {
         let _progress = self.inner.progress.lock().await;
         let Some(snapshot) = self.snapshot() else { return Ok(false) };
         if is_foreign_removal(snapshot.view(), other) && !self.inner.env.buggify.injects(Bug::AdoptForeignRemoval) {
@@ -651,7 +642,7 @@ impl LayoutManager {
 
     /// Merges received trackers. If this node's own is ahead of the local copy, the data directory was rolled back and
     /// recovery starts.
-    pub async fn merge_trackers(&self, reported: impl IntoIterator<Item = (StoreId, Tracker)>) {
+    pub(crate) async fn merge_trackers(&self, reported: impl IntoIterator<Item = (StoreId, Tracker)>) {
         let mut rolled_back = None;
         if let Some(before) = self.snapshot() {
             let me = self.inner.me;
@@ -729,7 +720,11 @@ impl LayoutManager {
     /// source must have acked `layout` or a later one before it was read.
     ///
     /// Returns `false` if `layout` is no longer the newest, because the data may have been deleted since.
-    pub async fn record_transfers(&self, pairs: &[(PartitionId, StoreId)], layout: u64) -> Result<bool, ReplicaError> {
+    pub(crate) async fn record_transfers(
+        &self,
+        pairs: &[(PartitionId, StoreId)],
+        layout: u64,
+    ) -> Result<bool, ReplicaError> {
         if pairs.is_empty() {
             return Ok(true);
         }
@@ -754,7 +749,7 @@ impl LayoutManager {
 
     /// Returns the layouts and trackers to send to a node whose newest layout is `since`.
     #[must_use]
-    pub fn layouts_since(&self, since: u64) -> LayoutsReply {
+    pub(crate) fn layouts_since(&self, since: u64) -> LayoutsReply {
         let Some(snapshot) = self.snapshot() else { return LayoutsReply::default() };
         let trackers =
             snapshot.trackers.iter().map(|(store, tracker)| WireTracker::new(store, tracker.encode())).collect();
@@ -790,7 +785,7 @@ impl LayoutManager {
     }
 
     /// Tries to fetch the sender's layouts if they are newer. Call before validating its request.
-    pub async fn catch_up_with_sender(&self, from: &Hello, head: u64) {
+    pub(crate) async fn catch_up_with_sender(&self, from: &Hello, head: u64) {
         let behind = self.borrow_snapshot().as_ref().is_some_and(|snapshot| {
             snapshot.newest().version() < head
                 && from.cluster.is_none_or(|cluster| cluster == snapshot.newest().handshake_id())
@@ -848,7 +843,7 @@ async fn prepare_partitions(
     let was_unowned = |at: &PartitionId| classes.iter().all(|bucket| snapshot.view().may_delete(*at, bucket.as_ref()));
     let unowned: Vec<PartitionId> = partitions.iter().copied().filter(was_unowned).collect();
     for chunk in unowned.chunks(CONCURRENT_PARTITIONS) {
-        let prepared = join_all(chunk.iter().map(|at| replica.gc().prepare_ownership(*at, chain.newest().version())));
+        let prepared = join_all(chunk.iter().map(|at| replica.gc().begin_ownership(*at, chain.newest().version())));
         prepared.await.into_iter().collect::<Result<(), _>>()?;
     }
     Ok(())

@@ -55,13 +55,13 @@ impl LayoutSnapshot {
 
     /// Returns the version of the layout that reads use.
     #[must_use]
-    pub const fn read_version(&self) -> u64 {
+    pub(crate) const fn read_version(&self) -> u64 {
         self.read
     }
 
     /// Returns whether `other` routes requests identically: it has the same live layouts and read layout.
     #[must_use]
-    pub fn routes_like(&self, other: &Self) -> bool {
+    pub(crate) fn routes_like(&self, other: &Self) -> bool {
         let span = |snapshot: &Self| (snapshot.chain.live_from(), snapshot.newest().version(), snapshot.read);
         span(self) == span(other)
     }
@@ -119,7 +119,7 @@ impl LayoutSnapshot {
     /// Returns the only live layout if the request uses just that one and comes from a member. This is the fast path of
     /// request validation.
     #[must_use]
-    pub fn agreed_layout(&self, named: RequestLayouts<'_>) -> Option<&Layout> {
+    pub(crate) fn agreed_layout(&self, named: RequestLayouts<'_>) -> Option<&Layout> {
         let newest = self.newest();
         let alone = self.chain.live_from() == newest.version()
             && named.newest == newest.version()
@@ -146,7 +146,7 @@ impl LayoutSnapshot {
     }
 
     /// Validates a hint for `owner` and returns the layout versions in which it counts as that owner's ack.
-    pub fn validate_hint(
+    pub(crate) fn validate_hint(
         &self,
         named: RequestLayouts<'_>,
         partition: PartitionId,
@@ -174,7 +174,7 @@ impl LayoutSnapshot {
 
     /// Returns whether this node can coordinate requests for the partition: it is a synced owner in some live layout.
     #[must_use]
-    pub fn can_coordinate(&self, partition: PartitionId, bucket: &Bucket) -> bool {
+    pub(crate) fn can_coordinate(&self, partition: PartitionId, bucket: &Bucket) -> bool {
         let live = self.chain.live();
         if let [only] = live {
             return self.owns(only, partition, only.settings(bucket));

@@ -7,12 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{LayoutManager, LayoutSnapshot};
-use crate::dynamo::peers::ExtensionError;
 use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::observations::{MemberObservation, ObservationsReply, QueryObservations};
+use crate::protocol::ring::Layout;
 use crate::protocol::ring::auto::agreement::{Observations, Reports};
 use crate::protocol::ring::change::has_same_owners;
-use crate::protocol::ring::{Layout, Release};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, StoreId};
 
@@ -110,21 +109,15 @@ impl MemberWatch {
         None
     }
 
-    /// Collects the observations of the members that are up. One of an older release counts as agreeing with `own`.
+    /// Collects the observations of the members that are up.
     pub(super) async fn poll(&self, snapshot: &LayoutSnapshot, own: &Observations) -> Reports {
         let peers = &self.manager.inner.peers;
-        let newest = snapshot.newest();
         let up = peers.up();
         let query = |store| async move {
             if store == snapshot.me {
                 return Some((store, own.clone()));
             }
-            let is_older = || self.manager.releases().of(newest, store) < Some(Release::TRAILERS);
-            match peers.send(store, &QueryObservations {}, QUERY_TIMEOUT).await {
-                Ok(reply) => Some((store, decode(&reply)?)),
-                Err(ExtensionError::Unsupported) if is_older() => Some((store, own.clone())),
-                Err(_) => None,
-            }
+            Some((store, decode(&peers.send(store, &QueryObservations {}, QUERY_TIMEOUT).await.ok()?)?))
         };
 
         let queries: Vec<_> =

@@ -3,13 +3,13 @@
 //! This module performs the I/O for the pure logic in `ring`, `paxos` and `membership`. It flushes state before
 //! advertising it.
 //!
-//! - [`ClusterService`] bootstraps or joins a cluster; [`JoinState`] explains why a node is not serving.
-//! - [`LayoutManager`] runs Paxos on the next layout and publishes a [`LayoutSnapshot`].
-//! - [`AutoLayout`] proposes the changes that need no operator.
+//! - `ClusterService` bootstraps or joins a cluster; [`JoinState`] explains why a node is not serving.
+//! - `LayoutManager` runs Paxos on the next layout and publishes a [`LayoutSnapshot`].
+//! - `AutoLayout` proposes the changes that need no operator.
 //! - `ReplacementGuard` stops a cluster that has taken the place of an older one.
 //! - `Fleet` removes the crashed members of an in-memory fleet, and closes its stores after a loss.
-//! - [`InFlightOps`] tracks writes, so that a layout is acked only when none uses an older one.
-//! - [`Gossiper`] spreads node metadata, and [`BucketSettingsManager`] the bucket settings that need no consensus.
+//! - `InFlightOps` tracks writes, so that a layout is acked only when none uses an older one.
+//! - `Gossiper` spreads node metadata, and `BucketSettingsManager` the bucket settings that need no consensus.
 //! - [`restore`] turns a store from a snapshot into a member of a new cluster.
 
 mod acceptor_recovery;
@@ -17,13 +17,13 @@ mod auto_layout;
 mod bootstrap;
 mod buckets;
 mod checkpoints;
-mod compat;
 mod confirmations;
 mod consensus;
 mod context;
 mod enrolment;
 mod fences;
 mod fleet;
+mod format_5;
 mod gossiper;
 mod in_flight;
 mod join_wait;
@@ -34,7 +34,6 @@ mod layout_snapshot;
 mod member_watch;
 mod node_metadata;
 mod reachability;
-mod releases;
 mod replacement;
 mod restored;
 mod seed_lookup;
@@ -42,11 +41,9 @@ mod seeds;
 mod survivors;
 mod transfer_activity;
 
-pub use auto_layout::AutoLayout;
-pub use bootstrap::{BootstrapOptions, ClusterService};
-pub(crate) use bootstrap::{ClusterEvidence, Precautions};
-pub(crate) use buckets::ExtraSettings;
-pub use buckets::{BucketSettingsManager, SettingsUpdateError};
+pub(crate) use auto_layout::AutoLayout;
+pub(crate) use bootstrap::{BootstrapOptions, ClusterEvidence, ClusterService, Precautions};
+pub(crate) use buckets::{BucketSettingsManager, SettingsChange, SettingsUpdateError};
 pub use checkpoints::resume_key;
 pub(crate) use consensus::EarlierTwin;
 pub use consensus::{ProposalOutcome, ProposeError};
@@ -54,20 +51,19 @@ pub(crate) use context::NodeContext;
 pub(crate) use fences::{FENCE_TIMEOUT, Fenced, HiddenWrite, WriteFences};
 pub(crate) use fleet::{Evacuation, Fleet, FleetMemory, StoresClosed};
 pub use fleet::{FleetOptions, OnDataLoss};
-pub(crate) use gossiper::MAX_STRANDED_BUCKETS;
-pub use gossiper::{GossipSnapshot, Gossiper, VersionedMetadata};
-pub use in_flight::{InFlightGuard, InFlightOps, QuorumGuard};
+pub(crate) use format_5::{prepare_layout, start_format_5};
+pub use gossiper::GossipSnapshot;
+pub(crate) use gossiper::{Gossiper, MAX_STRANDED_BUCKETS};
+pub(crate) use in_flight::{InFlightGuard, QuorumGuard};
 pub(crate) use join_wait::MissingMajority;
-pub use joiners::{Joiner, Joiners};
-pub use layout_manager::{AdoptChainError, LayoutManager, stored_chain};
+pub(crate) use joiners::Joiners;
+pub(crate) use layout_manager::{LayoutManager, stored_chain};
 pub use layout_snapshot::LayoutSnapshot;
-pub use node_metadata::{DiskState, LayoutHead, NodeMetadata};
-pub(crate) use releases::{prepare_layout, start_format_5};
-pub use restored::{RestoreStoreError, restore};
+pub use node_metadata::DiskState;
+pub(crate) use restored::RestoreStoreError;
+pub use restored::restore;
 
 pub use crate::protocol::ring::bootstrap::DirectoryContents;
-
-pub use compat::*;
 
 /// A node's progress in joining its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -8,7 +8,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use crate::protocol::membership::{GossipState, Name};
-use crate::protocol::ring::{Layout, Release, Tracker};
+use crate::protocol::ring::{Layout, Tracker};
 use crate::protocol::types::{Incarnation, StoreId, Wall};
 
 /// Health of a node's disk.
@@ -106,16 +106,6 @@ const DISK: &str = "disk";
 const STARTED: &str = "started_ms";
 
 impl NodeMetadata {
-    /// Returns whether the node has said that it runs a release before 0.5.0. A missing attribute proves nothing,
-    /// because gossip may deliver a node's attributes in parts.
-    pub(super) fn predates_confirmations(&self) -> bool {
-        self.release().is_some_and(|release| release < Release::CONFIRMATIONS)
-    }
-
-    pub(super) fn release(&self) -> Option<Release> {
-        Release::parse(self.software.as_deref()?)
-    }
-
     /// Encodes the fields that are present as gossip name/value pairs.
     #[must_use]
     pub fn values(&self) -> Vec<(Name, Bytes)> {

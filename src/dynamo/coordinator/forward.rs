@@ -22,9 +22,7 @@ use crate::dynamo::peers::{ExtensionError, Rank, Silence};
 use crate::dynamo::replica::ReplicaError;
 use crate::kv::{Counted, Error, ErrorCode, Outcome, ReadOptions, RepairMode};
 use crate::platform::transport::CallError;
-use crate::platform::transport::messages::expiring_write::ExpiringWrite;
 use crate::platform::transport::messages::extended_write::ExtendedWrite;
-use crate::platform::transport::messages::retried_write::RetriedWrite;
 use crate::platform::transport::messages::{
     self, ForwardedRead, ForwardedWrite, RefusalCode, Reply, ReplyBody, RequestBody, Superseding,
 };
@@ -34,7 +32,6 @@ use crate::protocol::causality::{
 use crate::protocol::gc::Epoch;
 use crate::protocol::membership::proximity::Distance;
 use crate::protocol::quorum::{Explain, Level};
-use crate::protocol::ring::Release;
 use crate::protocol::types::retry::{AttemptLookup, FirstAttempt};
 use crate::protocol::types::{Digest, Mono, StoreId, Wall};
 
@@ -251,32 +248,18 @@ impl Coordinator {
         let expires_at_ms = write.payload.expires_at.map(|at| at.0);
         let first_attempt_ms = first_attempt.map(|FirstAttempt(at)| at.0);
 
-        let uses_expiry = expiry != ExpiryChange::Replace;
-        let release = || self.inner.layout_manager.releases().of(located.snapshot.newest(), host);
-        // An older owner makes the lookup in any case.
-        if uses_expiry || lookup != AttemptLookup::Always && release() >= Some(Release::MERGED_ATTEMPTS) {
-            let lookup = lookup.into();
-            let expiry = expiry.into();
-            let extended = ExtendedWrite { write: message, expires_at_ms, first_attempt_ms, lookup, expiry };
-            return reply_or_refusal(peers.send(host, &extended, budget()).await, "touch or keep_ttl");
-        }
-
-        if let Some(first_attempt_ms) = first_attempt_ms {
-            let retried = RetriedWrite { write: message.clone(), expires_at_ms, first_attempt_ms };
-            match peers.send(host, &retried, budget()).await {
-                // An older release also ignores the age when a client sends it the retry directly.
-                Err(ExtensionError::Unsupported) => {}
-                sent => return reply_or_refusal(sent, "Quorate-Retry-Age"),
-            }
-        }
-
-        let Some(expires_at_ms) = expires_at_ms else {
+        let is_plain = expires_at_ms.is_none() && first_attempt.is_none() && expiry == ExpiryChange::Replace;
+        if is_plain && lookup == AttemptLookup::Always {
             return peers.call(host, RequestBody::HandedWrite(message), located.version(), budget()).await;
-        };
-        reply_or_refusal(
-            peers.send(host, &ExpiringWrite { write: message, expires_at_ms }, budget()).await,
-            "expires_at",
-        )
+        }
+
+        let (lookup, expiry) = (lookup.into(), expiry.into());
+        let extended = ExtendedWrite { write: message, expires_at_ms, first_attempt_ms, lookup, expiry };
+        match peers.send(host, &extended, budget()).await {
+            Ok(reply) => Ok(reply),
+            Err(ExtensionError::Call(failed)) => Err(failed),
+            Err(ExtensionError::Refused(why)) => Ok(Reply::refused(RefusalCode::Unknown, why)),
+        }
     }
 
     pub(crate) fn no_coordinator_error(&self, located: &ObjectRoute, level: Level, what: &str) -> Error {
@@ -319,18 +302,6 @@ impl Coordinator {
             _ => ErrorCode::ReplicasFailed,
         };
         self.refuse_for_now(code, format!("{}: {}", located.name(host), refused.detail))
-    }
-}
-
-/// Converts the result of forwarding a write whose `option` needs an extension message.
-fn reply_or_refusal(sent: Result<Reply, ExtensionError>, option: &str) -> Result<Reply, CallError> {
-    match sent {
-        Ok(reply) => Ok(reply),
-        Err(ExtensionError::Call(failed)) => Err(failed),
-        Err(ExtensionError::Refused(why)) => Ok(Reply::refused(RefusalCode::Unknown, why)),
-        Err(unsupported) => {
-            Ok(Reply::refused(RefusalCode::Unknown, format!("cannot write with {option}: {unsupported}")))
-        }
     }
 }
 
@@ -418,7 +389,7 @@ fn decode_write_result(done: &messages::WriteDone, generation: u64, return_body:
 }
 
 pub(crate) fn error_of(json: &Bytes) -> Error {
-    serde_json::from_slice(json).unwrap_or_else(|_| malformed_reply_error(Outcome::Unknown))
+    Error::from_peer_json(json).unwrap_or_else(|_| malformed_reply_error(Outcome::Unknown))
 }
 
 pub(crate) fn malformed_reply_error(outcome: Outcome) -> Error {

@@ -15,9 +15,8 @@ use crate::dynamo::peers::Caller;
 use crate::dynamo::replica::ReplicaError;
 use crate::kv::{Counted, Error, ErrorCode, ErrorReason, Outcome, ReadOptions, RepairMode};
 use crate::platform::env::Bug;
-use crate::platform::transport::messages::expiring_write::ExpiringWrite;
 use crate::platform::transport::messages::extended_write::ExtendedWrite;
-use crate::platform::transport::messages::retried_write::RetriedWrite;
+use crate::platform::transport::messages::protocol_2::SHORTER_WRITES;
 use crate::platform::transport::messages::{
     self, Failed, ForwardedRead, ForwardedWrite, QuorumCounts, ReadDone, RefusalCode, RefusalReply, Reply, ReplyBody,
     Superseding, Target, WriteDone,
@@ -50,7 +49,7 @@ pub(in crate::dynamo) struct Sender {
 
 impl Sender {
     /// Parses an operation's level and rejects it if it would mean another region here. The sender's own check is not
-    /// enough: its layout may be outdated, and older releases do not check.
+    /// enough: its layout may be outdated.
     fn parse_level(self, coordinator: &Coordinator, level: &str) -> Result<Level, RefusalReply> {
         let level: Level = level.parse().map_err(|_| malformed_refusal("unknown consistency level"))?;
         if !is_local(level) {
@@ -128,29 +127,15 @@ impl Coordinator {
         })
     }
 
-    /// Registers the handlers for forwarded writes that need an extension message.
+    /// Registers the handler for forwarded writes that need an extension message.
     pub(crate) fn serve_extended_writes(&self) {
-        self.inner.peers.register(self.clone(), |this, caller, ExpiringWrite { write, expires_at_ms }| {
-            this.serve_extended_write(
-                caller,
-                write,
-                Extended { expires_at_ms: Some(expires_at_ms), ..Extended::default() },
-            )
-        });
-        self.inner.peers.register(
-            self.clone(),
-            |this, caller, RetriedWrite { write, expires_at_ms, first_attempt_ms }| {
-                let extended =
-                    Extended { expires_at_ms, first_attempt_ms: Some(first_attempt_ms), ..Extended::default() };
-                this.serve_extended_write(caller, write, extended)
-            },
-        );
         self.inner.peers.register(self.clone(), |this, caller, message: ExtendedWrite| {
             let ExtendedWrite { expires_at_ms, first_attempt_ms, .. } = message;
             let extended =
                 Extended { expires_at_ms, first_attempt_ms, lookup: message.lookup(), expiry: message.expiry() };
             this.serve_extended_write(caller, message.write, extended)
         });
+        self.inner.peers.register_aliases::<ExtendedWrite>(&SHORTER_WRITES);
     }
 
     async fn serve_extended_write(self, caller: Caller, write: ForwardedWrite, extended: Extended) -> Reply {
@@ -321,8 +306,7 @@ fn write_reply(wrote: &CoordinatedWrite) -> Reply {
 }
 
 fn client_error_reply(error: &Error) -> Reply {
-    let error = serde_json::to_vec(error).unwrap_or_default();
-    Reply::new(ReplyBody::Failed(Failed { error: error.into() }))
+    Reply::new(ReplyBody::Failed(Failed { error: error.to_peer_json().into() }))
 }
 
 /// Decodes a forwarded operation's session floor, which belongs to the target's bucket generation.

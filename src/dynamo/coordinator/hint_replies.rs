@@ -36,7 +36,7 @@ impl HintReplies {
         self.object = None;
         self.epoch = left.iter().map(|(.., read)| *read).min().unwrap_or(Epoch(u64::MAX));
         for (_, reply, _) in &left {
-            if let ReplicaReply::Object(object) | ReplicaReply::Record(object, _) = reply {
+            if let ReplicaReply::Record(object, _) = reply {
                 // Dot clashes were counted in the first merge.
                 self.add(object, rules);
             }
@@ -77,7 +77,7 @@ mod tests {
             let object = object(number as u64);
             hints.add(&object, &rules);
             hints.answered.push(store);
-            hints.each.push((store, ReplicaReply::Object(object), Epoch(read)));
+            hints.each.push((store, ReplicaReply::of(object), Epoch(read)));
             hints.epoch = hints.epoch.min(Epoch(read));
         }
         let nothing = StoreId::from_bits(3);

@@ -19,7 +19,6 @@
 mod admission;
 mod alarm;
 pub(crate) mod clock_retry;
-mod compat;
 mod floor;
 pub(crate) mod forward;
 pub(crate) mod forwarded;
@@ -51,11 +50,7 @@ pub(super) mod validation;
 pub(crate) mod withdrawal;
 pub(crate) mod write_memory;
 
-pub use list::{FoundKey, ListPlan, PlannedGap, PlannedPage};
-pub(crate) use list::{GroupPage, GroupRead, IndexRead, ListMode};
-pub(crate) use operation::QuorumWrite;
-pub use operation::{CoordinatedRead, CoordinatedWrite, SessionFloor};
-pub(crate) use state::time_left;
-pub use state::{Coordinator, CoordinatorLimits};
-
-pub use compat::*;
+pub(crate) use list::{FoundKey, GroupPage, GroupRead, IndexRead, ListMode, ListPlan, PlannedGap};
+pub(crate) use operation::{CoordinatedRead, CoordinatedWrite, QuorumWrite, SessionFloor};
+pub use state::Coordinator;
+pub(crate) use state::{CoordinatorLimits, time_left};

@@ -160,26 +160,26 @@ impl QuorumWrite {
 
 /// The result of a coordinated write.
 #[derive(Clone, Debug)]
-pub struct CoordinatedWrite {
+pub(crate) struct CoordinatedWrite {
     /// The resulting object, if requested.
-    pub object: Option<Object>,
+    pub(crate) object: Option<Object>,
     /// The resulting version vector. Always usable as a session floor; usable as a context only if `alone` is set or
     /// the object is returned.
-    pub context: VersionVector,
+    pub(crate) context: VersionVector,
     /// The bucket generation that was written to.
-    pub generation: u64,
+    pub(crate) generation: u64,
     /// The resulting object's digest.
-    pub digest: Digest,
+    pub(crate) digest: Digest,
     /// Number of siblings after the write.
-    pub siblings: u32,
+    pub(crate) siblings: u32,
     /// Whether the new version is the only sibling.
-    pub alone: bool,
+    pub(crate) alone: bool,
     /// The expiry time of the new value.
-    pub expires_at: Option<Wall>,
+    pub(crate) expires_at: Option<Wall>,
     /// Whether an earlier request with the same Idempotency-Key had already applied the write.
-    pub replayed: bool,
+    pub(crate) replayed: bool,
     /// The numbers of acks required and received.
-    pub counted: Counted,
+    pub(crate) counted: Counted,
     /// The per-replica trace, if requested or if the write was slow.
-    pub explain: Option<Explain>,
+    pub(crate) explain: Option<Explain>,
 }

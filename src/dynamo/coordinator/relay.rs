@@ -64,8 +64,7 @@ impl Coordinator {
     }
 
     fn can_relay(&self, owner: StoreId) -> bool {
-        let peers = &self.inner.peers;
-        owner != self.inner.me && peers.up().is_up(owner) && peers.may_support::<RelayedWrite>(owner)
+        owner != self.inner.me && self.inner.peers.up().is_up(owner)
     }
 
     /// Writes to one owner as `step` directs, falling back to a direct send. Returns the owner's reply to the write.
@@ -103,8 +102,7 @@ impl Coordinator {
                 // A direct send would use the same link.
                 Err(ExtensionError::Call(failed)) => Err(failed),
                 _ if skips_fallback => Err(CallError::TimedOut),
-                Ok(RelayedWriteReply { reply: None })
-                | Err(ExtensionError::Unsupported | ExtensionError::Refused(_)) => {
+                Ok(RelayedWriteReply { reply: None }) | Err(ExtensionError::Refused(_)) => {
                     metrics.relay.fallbacks.inc();
                     peers.call_in(owner, RequestBody::Write(write), message.layout, message.older_layouts, budget).await
                 }

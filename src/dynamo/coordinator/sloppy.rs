@@ -200,7 +200,7 @@ impl Coordinator {
             hints.epoch = hints.epoch.min(epoch);
             match &reply {
                 ReplicaReply::NoVote(_) => continue,
-                ReplicaReply::Object(object) | ReplicaReply::Record(object, _) => {
+                ReplicaReply::Record(object, _) => {
                     let clashes = hints.add(object, &located.rules);
                     self.inner.metrics.replica.dot_clashes.inc_by(clashes);
                 }

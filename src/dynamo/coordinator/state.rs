@@ -162,18 +162,18 @@ impl Coordinator {
     }
 
     /// Sets the maximum number of in-flight operations.
-    pub fn set_max_in_flight(&self, max: usize) {
+    pub(crate) fn set_max_in_flight(&self, max: usize) {
         self.inner.max_in_flight.store(max, Ordering::Relaxed);
     }
 
     /// Returns the latency from which every response gets an explain trace. Zero means disabled.
     #[must_use]
-    pub fn slow_threshold(&self) -> Duration {
+    pub(crate) fn slow_threshold(&self) -> Duration {
         Duration::from_nanos(self.inner.slow_threshold_ns.load(Ordering::Relaxed))
     }
 
     /// Sets the latency from which every response gets an explain trace. Zero disables this.
-    pub fn set_slow_threshold(&self, slow: Duration) {
+    pub(crate) fn set_slow_threshold(&self, slow: Duration) {
         self.inner.slow_threshold_ns.store(nanoseconds(slow), Ordering::Relaxed);
     }
 
@@ -203,7 +203,7 @@ impl Coordinator {
 
     /// Returns and counts an `overloaded` error if a read (or, with `writes`, a write) would not be admitted now.
     /// Calling this before parsing a request makes load shedding cheaper.
-    pub fn reject_if_overloaded(&self, writes: bool) -> Result<(), Error> {
+    pub(crate) fn reject_if_overloaded(&self, writes: bool) -> Result<(), Error> {
         if self.in_flight() >= self.inner.max_in_flight() {
             return Err(self.in_flight_limit_error());
         }

@@ -55,7 +55,7 @@ impl Withdrawal<'_> {
             up.rank(owner) == Rank::Healthy
                 && up.can_coordinate_writes(owner)
                 && up.accepts_writes(owner, true)
-                && up.get(owner).is_some_and(|peer| !peer.flags().needs_recovery())
+                && up.get(owner).is_some_and(|peer| !peer.flags.needs_recovery)
                 && located.route.reads_from(owner)
                 && located.level_means_same_on(level, owner)
                 && inner.peers.degradation().lock().has_quicker_disk(owner, age)

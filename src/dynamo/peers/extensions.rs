@@ -27,9 +27,6 @@ pub(crate) struct Caller {
 /// Failure of an extension call.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum ExtensionError {
-    /// The peer does not know the message and did not execute it.
-    #[error("the node does not support this request; upgrade it")]
-    Unsupported,
     /// The peer did not execute the request.
     #[error("refused: {0}")]
     Refused(String),
@@ -79,6 +76,16 @@ impl Peers {
         });
     }
 
+    /// Serves the messages with these `names` as those of type `M`, whose handler must be registered.
+    pub(crate) fn register_aliases<M: Extension>(&self, names: &[&'static str]) {
+        self.inner.extensions.rcu(|registry| {
+            let mut registry = Registry::clone(registry);
+            let registration = registry[M::NAME].clone();
+            registry.extend(names.iter().map(|name| (*name, registration.clone())));
+            registry
+        });
+    }
+
     /// Sends `message` to another member when the future is first polled.
     pub(crate) fn send<M: Extension>(
         &self,
@@ -87,26 +94,7 @@ impl Peers {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<M::Reply, ExtensionError>> {
         let call = self.call_as(M::NAME, store, extension::encode_request(message), 0, Vec::new(), timeout);
-        let this = self.clone();
-        let boot = self.boot_of(store);
-
-        Box::pin(async move {
-            let reply = interpret::<M>(call.await?);
-            if let (Err(ExtensionError::Unsupported), Some(boot)) = (&reply, boot) {
-                this.inner.unsupported.lock().insert((store, M::NAME), boot);
-            }
-            reply
-        })
-    }
-
-    /// Returns `false` if the member's current process has reported that it does not support `M`.
-    pub(crate) fn may_support<M: Extension>(&self, store: StoreId) -> bool {
-        let unsupported = self.inner.unsupported.lock();
-        unsupported.get(&(store, M::NAME)).is_none_or(|boot| Some(*boot) != self.boot_of(store))
-    }
-
-    fn boot_of(&self, store: StoreId) -> Option<u64> {
-        Some(self.inner.up.load().get(store)?.hello.as_ref()?.boot)
+        Box::pin(async move { interpret::<M>(call.await?) })
     }
 
     /// Sends `message` to whichever node listens at `address`.
@@ -125,7 +113,8 @@ impl Peers {
         let (name, encoded) = extension::split_request(request.ask.as_ref()?)?;
         let registry = self.inner.extensions.load();
         let Some(registration) = registry.get(name) else {
-            return Some(refuse(RefusalCode::Unknown, "this node does not support that request type"));
+            // Release 0.8.0 would take `Unknown` for an old node, and go on without its lease or fence.
+            return Some(refuse(RefusalCode::Overloaded, "this node does not serve that request yet"));
         };
 
         if registration.members_only && !self.is_member(from.store) && !self.guests().contains(from.store) {
@@ -144,12 +133,7 @@ impl Peers {
 
 fn interpret<M: Extension>(reply: Reply) -> Result<M::Reply, ExtensionError> {
     match reply.into_body() {
-        Some(ReplyBody::Refused(refusal)) => Err(match refusal.why() {
-            RefusalCode::Unknown | RefusalCode::Malformed => ExtensionError::Unsupported,
-            // Only a node that predates extensions checks membership for a message that is open to all.
-            RefusalCode::NotOwner | RefusalCode::Layout if !M::MEMBERS_ONLY => ExtensionError::Unsupported,
-            _ => ExtensionError::Refused(refusal.detail),
-        }),
+        Some(ReplyBody::Refused(refusal)) => Err(ExtensionError::Refused(refusal.detail)),
         body => body
             .and_then(extension::decode_reply::<M>)
             .ok_or_else(|| CallError::Lost(format!("unreadable reply to {}", M::NAME)).into()),

@@ -52,9 +52,9 @@ impl Handshakes {
         self.members.lock().remove(address);
     }
 
-    pub(super) fn record_foreign_member(&self, caller: &ForeignNode, member_since: Option<Wall>) {
+    pub(super) fn record_foreign_member(&self, caller: &ForeignNode) {
         let Some(address) = caller.dialled.clone() else { return };
-        let claim = Claim { cluster: caller.cluster, address, member_since };
+        let claim = Claim { cluster: caller.cluster, address, member_since: caller.member_since };
         self.claimant.send_replace(Some((caller.clone(), claim)));
     }
 

@@ -1,8 +1,6 @@
 //! Heartbeats: one task per member feeds the failure detector, and one further task marks silent members down and
 //! samples for degradation.
 
-use std::collections::BTreeMap;
-use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -22,7 +20,7 @@ const BUSY_RETRY_DELAY: Duration = Duration::from_millis(25);
 /// Reason why a member is down before the first heartbeat has succeeded or failed.
 pub(super) const NO_REPLY_YET: &str = "no heartbeat reply received yet";
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum DownCause {
     /// Its heartbeats time out. Its process may only be stalled.
     Unresponsive,
@@ -50,10 +48,6 @@ impl Peers {
         self.inner.is_stopping.store(true, Ordering::Release);
         self.inner.transport.shutdown().await;
         self.close();
-    }
-
-    pub(super) fn down_causes(&self) -> MutexGuard<'_, BTreeMap<StoreId, DownCause>> {
-        self.inner.down_causes.lock()
     }
 }
 
@@ -126,17 +120,15 @@ pub(super) async fn detect_failures(peers: Peers) {
 /// Publishes why a member has not answered since this node started, and logs the first reason.
 fn explain_unreached(peers: &Peers, store: StoreId, reason: &str) {
     let up = peers.up();
-    if !up.get(store).is_some_and(|status| status.hello.is_none() && status.why != reason) {
-        return;
-    }
-
-    if peers.down_causes().insert(store, DownCause::Failed).is_none() {
+    let Some(status) = up.get(store).filter(|status| status.hello.is_none() && status.why != reason) else { return };
+    if status.down_cause.is_none() {
         info!(%store, why = reason, "cannot reach a member yet");
     }
 
     peers.update_up_set(|up| {
         if let Some(peer) = up.peers.get_mut(&store).filter(|peer| !peer.up) {
             reason.clone_into(&mut peer.why);
+            peer.down_cause = Some(DownCause::Failed);
         }
     });
 }
@@ -148,7 +140,6 @@ fn mark_down(peers: &Peers, store: StoreId, cause: DownCause, reason: &str) {
     }
 
     let now = peers.inner.env.clock.now();
-    peers.down_causes().insert(store, cause);
     if !peers.inner.is_stopping.load(Ordering::Acquire) {
         peers.inner.metrics.peers.went_down.inc();
         let hello = peers.up().get(store).and_then(|peer| peer.hello.clone());
@@ -157,7 +148,8 @@ fn mark_down(peers: &Peers, store: StoreId, cause: DownCause, reason: &str) {
 
     peers.update_up_set(|up| {
         if let Some(peer) = up.peers.get_mut(&store) {
-            *peer = PeerStatus { up: false, since: now, why: reason.to_owned(), ..peer.clone() };
+            *peer =
+                PeerStatus { up: false, since: now, why: reason.to_owned(), down_cause: Some(cause), ..peer.clone() };
         }
     });
 }
@@ -215,13 +207,14 @@ async fn on_heartbeat_reply(
     let run_of = |hello: &Hello| (hello.generation, hello.incarnation);
     let same_run =
         |peer: &PeerStatus| peer.hello.as_ref().is_some_and(|candidate| run_of(candidate) == run_of(&answer.from));
-    if same_process && peers.up().get(store).is_some_and(|peer| peer.up && peer.flags() == flags && same_run(peer)) {
+    if same_process && peers.up().get(store).is_some_and(|peer| peer.up && peer.flags == flags && same_run(peer)) {
         return;
     }
 
     peers.inner.has_reached_cluster.store(true, Ordering::Release);
     let since = if was_up { before.map_or(now, |peer| peer.since) } else { now };
-    let status = PeerStatus { up: true, since, mood: flags, hello: Some(answer.from.clone()), why: String::new() };
+    let status =
+        PeerStatus { up: true, since, flags, hello: Some(answer.from.clone()), why: String::new(), down_cause: None };
     peers.update_up_set(|up| {
         // The entry is missing if the member was removed in the meantime.
         if let Some(peer) = up.peers.get_mut(&store) {

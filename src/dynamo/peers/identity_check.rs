@@ -8,13 +8,13 @@ use tracing::{error, warn};
 use super::Peers;
 use crate::dynamo::replica::{ReplicaError, WriteBlockReason};
 use crate::platform::env::join::join_all;
-use crate::platform::transport::CallError;
 use crate::platform::transport::messages::{LastRunReply, LastRunRequest, RefusalCode, Reply, ReplyBody, RequestBody};
+use crate::platform::transport::{CallError, Rejection, RejectionCause};
 use crate::protocol::causality::{PeerRunRecord, PreviousRun, StartupDecision, on_start};
 use crate::protocol::types::StoreId;
 
 /// Time a starting node waits for its peers before continuing under a new incarnation.
-pub const IDENTITY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const IDENTITY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// One peer's record of this store.
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +35,7 @@ impl From<&LastRunReply> for PeerRecord {
 enum CheckReply {
     Remembers(PeerRecord),
     /// The peer rejects this node's identity.
-    Refuses(String),
+    Refuses(Rejection),
     /// The peer is not, or not yet, a member.
     NotMember,
     /// No reply, or one from another cluster, which has no authority here.
@@ -56,7 +56,7 @@ async fn query_peer(peers: &Peers, store: StoreId, remember: bool) -> CheckReply
     {
         Ok(Some(ReplyBody::Recalled(record))) => CheckReply::Remembers(PeerRecord::from(&record)),
         Ok(Some(ReplyBody::Refused(refused))) => match refused.why() {
-            RefusalCode::Ended => CheckReply::Refuses(refused.detail),
+            RefusalCode::Ended => CheckReply::Refuses(Rejection::decode(refused.detail)),
             RefusalCode::NotOwner => CheckReply::NotMember,
             _ => CheckReply::NoAnswer,
         },
@@ -106,13 +106,13 @@ impl Peers {
     /// run. The previous incarnation is kept only if a majority of the other members answer and record the run, and
     /// none contradicts it (`docs/decisions/0013`).
     ///
-    /// Returns a reason if the node must not serve because another process has its store id. An earlier rejection,
-    /// passed as `refused`, stands until some member accepts this node; silence does not clear it.
-    pub async fn check_identity(
+    /// Returns a reason if the node must not serve because another process has its store id, or a member's release is
+    /// too old. An earlier rejection, passed as `refused`, stands until some member accepts this node; silence does not clear it.
+    pub(crate) async fn check_identity(
         &self,
         members: &[StoreId],
-        refused: Option<String>,
-    ) -> Result<Option<String>, ReplicaError> {
+        refused: Option<Rejection>,
+    ) -> Result<Option<Rejection>, ReplicaError> {
         let response = join_all(members.iter().map(|store| query_peer(self, *store, false))).await;
         let mut answers = Vec::new();
         let mut answered = Vec::new();
@@ -123,6 +123,8 @@ impl Peers {
                     answers.push(remembered);
                     answered.push(*store);
                 }
+                // A member of the previous release would pass this node's writes on to the older one.
+                CheckReply::Refuses(reason) if reason.cause == RejectionCause::OldRelease => return Ok(Some(reason)),
                 CheckReply::Refuses(reason) => refusal = Some(reason),
                 CheckReply::NotMember | CheckReply::NoAnswer => {}
             }
@@ -176,7 +178,7 @@ impl Peers {
 
     /// Recovers from a rolled-back or copied data directory, which peers have seen at `generation` and `progress`.
     /// Advances past both under a new incarnation and marks every partition for resync.
-    pub async fn handle_rollback(&self, generation: u64, progress: u64) -> Result<(), ReplicaError> {
+    pub(crate) async fn handle_rollback(&self, generation: u64, progress: u64) -> Result<(), ReplicaError> {
         warn!(
             "a peer has seen a newer state of this data directory, so it was rolled back or copied; resyncing \
              every partition from the other replicas"
@@ -207,7 +209,7 @@ pub(super) async fn check_identity_with(peers: &Peers, store: StoreId) -> bool {
             false
         }
         CheckReply::Refuses(reason) => {
-            error!(why = reason, "a member rejects this node's identity");
+            error!(why = reason.text, "a member rejects this node's identity");
             peers.record_refusal(store, true);
             false
         }

@@ -1,10 +1,10 @@
 //! Communication with other nodes: RPCs, heartbeats, liveness and dispatch of inbound requests.
 //!
 //! Liveness affects routing, never ownership. It is based only on this node's own heartbeat round trips, because
-//! indirect reports hide asymmetric link failures (scylla#8488). The [`FailureDetector`] sets the timeout. A refused
+//! indirect reports hide asymmetric link failures (scylla#8488). The `FailureDetector` sets the timeout. A refused
 //! connection marks a peer down immediately. After a local stall, peers get a fresh timeout.
 //!
-//! Peer status is published as an [`UpSet`] through an atomic pointer. Inbound requests go to services registered by
+//! Peer status is published as an `UpSet` through an atomic pointer. Inbound requests go to services registered by
 //! `node`, so this module does not depend on them.
 //!
 //! Bounds: one heartbeat task, one latency window and 128 heartbeat intervals per member. The transport limits requests
@@ -12,7 +12,6 @@
 
 mod addresses;
 mod clocks;
-mod compat;
 mod contact;
 mod degradation;
 mod distances;
@@ -42,6 +41,8 @@ use crate::platform::env::{BoxFuture, Env};
 use crate::platform::metrics::Metrics;
 use crate::platform::request::{RequestContext, Step};
 use crate::platform::storage::StorageError;
+use crate::platform::transport::handshake::ALREADY_RUNNING;
+use crate::platform::transport::messages::protocol_2::{QueryRelease, SUPPORT_PROBES};
 use crate::platform::transport::messages::{
     Heartbeat, LastRunReply, RefusalCode, Reply, ReplyBody, Request, RequestBody, RequestHeader, Target, extension,
 };
@@ -49,7 +50,7 @@ use crate::platform::transport::{CallError, CallResponse, ForeignNode, Handler, 
 use crate::protocol::membership::degradation::{Cause, Verdict};
 use crate::protocol::membership::{FailureDetector, PhiRules};
 use crate::protocol::pacing::LatencyWindow;
-use crate::protocol::ring::{Chain, Member};
+use crate::protocol::ring::{Chain, Member, Release};
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, ObjectId, StoreId, TraceId, Wall};
@@ -57,94 +58,76 @@ use crate::protocol::types::{Mono, ObjectId, StoreId, TraceId, Wall};
 pub(crate) use clocks::SETTLING_TIME;
 pub(crate) use degradation::Rank;
 pub(crate) use extensions::{Caller, ExtensionError};
-pub use identity_check::IDENTITY_CHECK_TIMEOUT;
-pub use observed_stores::{ObservedStores, StoreObservation};
+pub(crate) use identity_check::IDENTITY_CHECK_TIMEOUT;
+pub(crate) use observed_stores::{ObservedStores, StoreObservation};
 pub(crate) use rejection::Rejections;
 pub(crate) use relocation::{CopyDetected, MoveAnnouncer};
 pub(crate) use silence::{SILENT_AFTER, Silence};
 
 /// Metadata key prefix of the records of peer stores.
-pub const SEEN: &[u8] = crate::platform::storage::meta_keys::OBSERVED_STORES;
-
-pub use compat::*;
+pub(crate) const SEEN: &[u8] = crate::platform::storage::meta_keys::OBSERVED_STORES;
 
 /// Interval between heartbeats to each member.
-pub const HEARTBEAT_EVERY: Duration = Duration::from_millis(250);
+pub(crate) const HEARTBEAT_EVERY: Duration = Duration::from_millis(250);
 
 /// Status flags that a node sends with every heartbeat.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct PeerFlags {
+pub(crate) struct PeerFlags {
     /// The node cannot coordinate writes.
-    pub mints_not: bool,
+    pub(crate) blocks_writes: bool,
     /// The node's disk has failed or is full.
-    pub read_only: bool,
+    pub(crate) read_only: bool,
     /// The node is shutting down and accepts no new work.
-    pub draining: bool,
+    pub(crate) draining: bool,
     /// The node has no seeds other than itself, so it would bootstrap a separate cluster if wiped.
-    pub seedless: bool,
+    pub(crate) seedless: bool,
     /// Free disk space has reached the reserve, so new values are rejected.
-    pub deletes_only: bool,
+    pub(crate) deletes_only: bool,
     /// Some of the node's partitions need recovery.
-    pub in_doubt: bool,
+    pub(crate) needs_recovery: bool,
     /// Some of the node's background workers are paused.
-    pub pauses: bool,
+    pub(crate) pauses: bool,
     /// The node cannot vote on the next layout until its Paxos acceptor has recovered from a rollback.
-    pub silent: bool,
+    pub(crate) cannot_vote: bool,
     /// The node is serving clients, so background work should yield.
-    pub busy: bool,
+    pub(crate) busy: bool,
     /// The node's hint storage is full, so it cannot act as a fallback.
-    pub hints_full: bool,
+    pub(crate) hints_full: bool,
     /// The node stores hints for the recipient of this heartbeat.
-    pub owes: bool,
+    pub(crate) has_hints_for_recipient: bool,
     /// Other nodes have hints to deliver to the node.
-    pub catching_up: bool,
+    pub(crate) catching_up: bool,
 }
 
 impl PeerFlags {
-    pub(crate) const fn blocks_writes(self) -> bool {
-        self.mints_not
-    }
-
-    pub(crate) const fn needs_recovery(self) -> bool {
-        self.in_doubt
-    }
-
-    pub(crate) const fn cannot_vote(self) -> bool {
-        self.silent
-    }
-
-    pub(crate) const fn has_hints_for_recipient(self) -> bool {
-        self.owes
-    }
-
     fn bits(self) -> u32 {
-        u32::from(self.mints_not)
+        u32::from(self.blocks_writes)
             | u32::from(self.read_only) << 1
             | u32::from(self.draining) << 2
             | u32::from(self.seedless) << 3
             | u32::from(self.deletes_only) << 4
-            | u32::from(self.in_doubt) << 5
+            | u32::from(self.needs_recovery) << 5
             | u32::from(self.pauses) << 6
-            | u32::from(self.silent) << 7
+            | u32::from(self.cannot_vote) << 7
             | u32::from(self.busy) << 8
             | u32::from(self.hints_full) << 9
-            | u32::from(self.owes) << 10
+            | u32::from(self.has_hints_for_recipient) << 10
             | u32::from(self.catching_up) << 11
     }
 
     fn from_bits(bits: u32) -> Self {
         Self {
-            mints_not: bits & 1 != 0,
+            blocks_writes: bits & 1 != 0,
             read_only: bits & 2 != 0,
             draining: bits & 4 != 0,
             seedless: bits & 8 != 0,
             deletes_only: bits & 16 != 0,
-            in_doubt: bits & 32 != 0,
+            needs_recovery: bits & 32 != 0,
             pauses: bits & 64 != 0,
-            silent: bits & 128 != 0,
+            cannot_vote: bits & 128 != 0,
             busy: bits & 256 != 0,
             hints_full: bits & 512 != 0,
-            owes: bits & 1024 != 0,
+            has_hints_for_recipient: bits & 1024 != 0,
             catching_up: bits & 2048 != 0,
         }
     }
@@ -152,23 +135,19 @@ impl PeerFlags {
 
 /// A member's status as observed by this node.
 #[derive(Clone, PartialEq, Debug)]
-pub struct PeerStatus {
+pub(crate) struct PeerStatus {
     /// Whether the member is considered up and is sent requests.
-    pub up: bool,
+    pub(crate) up: bool,
     /// Time at which `up` last changed, on the local monotonic clock.
-    pub since: Mono,
+    pub(crate) since: Mono,
     /// The flags from the member's last heartbeat.
-    pub mood: PeerFlags,
+    pub(crate) flags: PeerFlags,
     /// The member's handshake identity at its last reply.
-    pub hello: Option<Arc<Hello>>,
+    pub(crate) hello: Option<Arc<Hello>>,
     /// Human-readable reason why the member is down.
-    pub why: String,
-}
-
-impl PeerStatus {
-    pub(crate) const fn flags(&self) -> PeerFlags {
-        self.mood
-    }
+    pub(crate) why: String,
+    /// The cause for which the member was last found down.
+    down_cause: Option<heartbeat::DownCause>,
 }
 
 /// A member that knows a newer layout than this node.
@@ -182,7 +161,7 @@ pub struct PeerWithNewerLayout {
 
 /// Immutable snapshot of all members' liveness and flags.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct UpSet {
+pub(crate) struct UpSet {
     peers: BTreeMap<StoreId, PeerStatus>,
     /// The members that are not healthy, which may include this node.
     verdicts: BTreeMap<StoreId, Verdict>,
@@ -193,7 +172,7 @@ pub struct UpSet {
 impl UpSet {
     /// Returns whether the member is considered up. A node always considers itself up.
     #[must_use]
-    pub fn is_up(&self, store: StoreId) -> bool {
+    pub(crate) fn is_up(&self, store: StoreId) -> bool {
         self.peers.get(&store).is_some_and(|peer| peer.up)
     }
 
@@ -204,27 +183,27 @@ impl UpSet {
 
     /// Returns whether the member is up and can coordinate writes.
     #[must_use]
-    pub fn can_coordinate_writes(&self, store: StoreId) -> bool {
-        self.peers.get(&store).is_some_and(|peer| peer.up && !peer.flags().blocks_writes() && !peer.flags().draining)
+    pub(crate) fn can_coordinate_writes(&self, store: StoreId) -> bool {
+        self.peers.get(&store).is_some_and(|peer| peer.up && !peer.flags.blocks_writes && !peer.flags.draining)
     }
 
     /// Returns whether the member is up and can store a write. `grows` is true if the write adds a value.
     #[must_use]
-    pub fn accepts_writes(&self, store: StoreId, grows: bool) -> bool {
+    pub(crate) fn accepts_writes(&self, store: StoreId, grows: bool) -> bool {
         let accepts = |flags: PeerFlags| !(flags.read_only || grows && flags.deletes_only);
-        self.peers.get(&store).is_some_and(|peer| peer.up && accepts(peer.flags()))
+        self.peers.get(&store).is_some_and(|peer| peer.up && accepts(peer.flags))
     }
 
     /// Returns whether the member is up and can store a hint as a fallback. `grows` is true if the write adds a value.
     #[must_use]
-    pub fn can_be_fallback(&self, store: StoreId, grows: bool) -> bool {
+    pub(crate) fn can_be_fallback(&self, store: StoreId, grows: bool) -> bool {
         self.accepts_writes(store, grows)
-            && self.get(store).is_some_and(|peer| !peer.flags().hints_full && !peer.flags().draining)
+            && self.get(store).is_some_and(|peer| !peer.flags.hints_full && !peer.flags.draining)
     }
 
     /// Returns a member's status.
     #[must_use]
-    pub fn get(&self, store: StoreId) -> Option<&PeerStatus> {
+    pub(crate) fn get(&self, store: StoreId) -> Option<&PeerStatus> {
         self.peers.get(&store)
     }
 }
@@ -270,10 +249,6 @@ struct Inner {
     /// The time at which each member last answered a request.
     last_replies: Mutex<BTreeMap<StoreId, Mono>>,
     distances: distances::DistanceTracker,
-    /// Extension messages that a member did not support, with the boot nonce of that process.
-    unsupported: Mutex<BTreeMap<(StoreId, &'static str), u64>>,
-    /// The cause for which each member was last found down. Not in [`PeerStatus`], whose fields are released.
-    down_causes: Mutex<BTreeMap<StoreId, heartbeat::DownCause>>,
     clocks: Mutex<clocks::Clocks>,
     contact: contact::MajorityContact,
     guests: guests::Guests,
@@ -290,8 +265,6 @@ struct Inner {
     still_joining: Mutex<BTreeSet<StoreId>>,
     peer_joined: Notify,
     handshakes: handshakes::Handshakes,
-    /// The most recent caller from another cluster.
-    foreign_caller: watch::Sender<Option<ForeignNode>>,
     metrics: Arc<Metrics>,
     services: ArcSwapOption<Services>,
     extensions: ArcSwap<extensions::Registry>,
@@ -345,8 +318,6 @@ impl Peers {
             latencies: Mutex::default(),
             last_replies: Mutex::default(),
             distances: distances::DistanceTracker::default(),
-            unsupported: Mutex::default(),
-            down_causes: Mutex::default(),
             clocks: Mutex::new(clocks::Clocks::new(max_clock_drift)),
             contact: contact::MajorityContact::default(),
             active_members: ArcSwap::default(),
@@ -361,7 +332,6 @@ impl Peers {
             still_joining: Mutex::default(),
             peer_joined: Notify::new(),
             handshakes: handshakes::Handshakes::default(),
-            foreign_caller: watch::channel(None).0,
             services: ArcSwapOption::empty(),
             extensions: ArcSwap::default(),
         };
@@ -372,6 +342,8 @@ impl Peers {
     pub fn open(&self, services: Services) {
         self.register(self.clone(), Self::serve_move);
         self.register((), |(), _, _: silence::Ping| std::future::ready(()));
+        self.register((), |(), _, _: QueryRelease| async { Release::current().to_string() });
+        self.register_aliases::<QueryRelease>(&SUPPORT_PROBES);
         self.inner.services.store(Some(Arc::new(services)));
         self.serve();
     }
@@ -399,7 +371,7 @@ impl Peers {
     }
 
     /// Updates the handshake identity, after joining a cluster or changing incarnation or generation.
-    pub fn update_hello(&self, change: impl FnOnce(&mut Hello)) {
+    pub(crate) fn update_hello(&self, change: impl FnOnce(&mut Hello)) {
         let _one_at_a_time = self.inner.hello_update_lock.lock();
         let mut hello = (*self.hello()).clone();
         change(&mut hello);
@@ -412,7 +384,7 @@ impl Peers {
     }
 
     /// Sets the callable peers to the members of the live layouts, and starts or stops heartbeats accordingly.
-    pub fn set_members(&self, chain: Arc<Chain>) {
+    pub(crate) fn set_members(&self, chain: Arc<Chain>) {
         self.inner.active_members.store(Arc::new(chain.newest().active_members().map(|member| member.store).collect()));
         self.inner.chain.store(Some(chain));
         self.inner.contact.publish(self);
@@ -422,7 +394,7 @@ impl Peers {
     }
 
     /// Starts heartbeats, failure detection and clock checks. Call after the startup identity check.
-    pub fn watch_members(&self) {
+    pub(crate) fn watch_members(&self) {
         if self.inner.chain.load().is_none() || self.inner.watching.swap(true, Ordering::AcqRel) {
             return;
         }
@@ -435,9 +407,10 @@ impl Peers {
                 PeerStatus {
                     up: true,
                     since,
-                    mood: PeerFlags::default(),
+                    flags: PeerFlags::default(),
                     hello: Some(self.hello()),
                     why: String::new(),
+                    down_cause: None,
                 },
             );
         });
@@ -465,9 +438,10 @@ impl Peers {
                 let unknown = || PeerStatus {
                     up: false,
                     since,
-                    mood: PeerFlags::default(),
+                    flags: PeerFlags::default(),
                     hello: None,
                     why: heartbeat::NO_REPLY_YET.into(),
+                    down_cause: None,
                 };
                 up.peers.entry(*store).or_insert_with(unknown);
             }
@@ -479,9 +453,7 @@ impl Peers {
             beating.remove(&store);
             self.detector().forget(store);
             self.degradation().lock().forget(store);
-            self.down_causes().remove(&store);
             self.inner.distances.forget(store);
-            self.inner.unsupported.lock().retain(|(candidate, _), _| *candidate != store);
             self.inner.clocks.lock().forget(store);
             self.inner.contact.forget(store);
             self.inner.latencies.lock().remove(&store);
@@ -519,7 +491,7 @@ impl Peers {
 
     /// Returns the current snapshot of member liveness.
     #[must_use]
-    pub fn up(&self) -> Arc<UpSet> {
+    pub(crate) fn up(&self) -> Arc<UpSet> {
         self.inner.up.load_full()
     }
 
@@ -557,18 +529,6 @@ impl Peers {
         self.inner.changes.subscribe()
     }
 
-    /// Subscribes to rejected calls from nodes of other clusters.
-    #[must_use]
-    pub fn watch_foreign_callers(&self) -> watch::Receiver<Option<ForeignNode>> {
-        self.inner.foreign_caller.subscribe()
-    }
-
-    /// Returns this node's record of other stores' generations and progress.
-    #[must_use]
-    pub fn seen(&self) -> &ObservedStores {
-        &self.inner.seen
-    }
-
     /// Drops the record of the stores that the cluster has removed.
     pub(crate) async fn forget_removed_stores(&self) {
         let Some(chain) = self.inner.chain.load_full() else { return };
@@ -577,26 +537,26 @@ impl Peers {
     }
 
     /// Sets the status flags sent in this node's heartbeats.
-    pub fn set_flags(&self, flags: PeerFlags) {
+    pub(crate) fn set_flags(&self, flags: PeerFlags) {
         self.inner.flags.store(Arc::new(flags));
     }
 
     /// Returns whether this node or any live member is serving clients.
     #[must_use]
-    pub fn is_busy(&self) -> bool {
-        self.inner.flags.load().busy || self.up().peers.values().any(|peer| peer.up && peer.flags().busy)
+    pub(crate) fn is_busy(&self) -> bool {
+        self.inner.flags.load().busy || self.up().peers.values().any(|peer| peer.up && peer.flags.busy)
     }
 
     /// Returns whether a live member has hints to deliver to this node.
     #[must_use]
-    pub fn has_incoming_hints(&self) -> bool {
-        self.up().peers.values().any(|peer| peer.up && peer.flags().has_hints_for_recipient())
+    pub(crate) fn has_incoming_hints(&self) -> bool {
+        self.up().peers.values().any(|peer| peer.up && peer.flags.has_hints_for_recipient)
     }
 
     /// Returns the local clock's offset from the members' median in milliseconds, and whether it exceeds the drift
     /// limit.
     #[must_use]
-    pub fn clock_offset(&self) -> Option<(i64, bool)> {
+    pub(crate) fn clock_offset(&self) -> Option<(i64, bool)> {
         self.clock().offset()
     }
 
@@ -606,7 +566,7 @@ impl Peers {
 
     /// Returns the 95th percentile of a member's recent RPC latencies.
     #[must_use]
-    pub fn p95(&self, store: StoreId) -> Option<Duration> {
+    pub(crate) fn p95(&self, store: StoreId) -> Option<Duration> {
         self.inner.latencies.lock().get(&store)?.p95()
     }
 
@@ -624,7 +584,7 @@ impl Peers {
     }
 
     /// Sends a request to `address` without checking the receiver's store id. Used for bootstrap and identity checks.
-    pub fn call_address(
+    pub(crate) fn call_address(
         &self,
         address: &str,
         body: RequestBody,
@@ -635,7 +595,7 @@ impl Peers {
 
     /// Sends a request to `address`, requiring store id `expect` if given. The reply counts toward neither a quorum nor
     /// latency statistics.
-    pub fn call_store_at(
+    pub(crate) fn call_store_at(
         &self,
         address: &str,
         expect: Option<StoreId>,
@@ -652,7 +612,7 @@ impl Peers {
 
     /// Returns a handle that attaches `trace` to its requests.
     #[must_use]
-    pub fn traced(&self, trace: Option<TraceId>) -> Self {
+    pub(crate) fn traced(&self, trace: Option<TraceId>) -> Self {
         Self { inner: Arc::clone(&self.inner), trace }
     }
 
@@ -670,7 +630,7 @@ impl Peers {
     }
 
     /// Sends a request to a member, for quorums in layout version `counted` and the versions in `also`.
-    pub fn call_in(
+    pub(crate) fn call_in(
         &self,
         store: StoreId,
         body: RequestBody,
@@ -705,7 +665,7 @@ impl Peers {
             let called = {
                 let chain = this.inner.chain.load();
                 let Some(chain) = chain.as_ref() else {
-                    return Err(CallError::NotSent("this node has not joined a cluster yet".into()));
+                    return Err(CallError::not_sent("this node has not joined a cluster yet"));
                 };
                 let moves = this.inner.addresses.moves();
                 let guest;
@@ -715,14 +675,14 @@ impl Peers {
                     guest = this
                         .guests()
                         .get(store)
-                        .ok_or_else(|| CallError::NotSent("the target node is not a member".into()))?;
+                        .ok_or_else(|| CallError::not_sent("the target node is not a member"))?;
 
                     (&guest.name, guest.peer_address.as_str())
                 };
                 let budget_us = u64::try_from(budget.as_micros()).unwrap_or(u64::MAX);
                 let head = chain.newest().version();
                 let span = step.span.as_ref().inspect(|span| span.set_peer(peer));
-                let trace = span.map(|span| span.trace).or(this.trace).map(|trace| this.trace_for(store, trace));
+                let trace = span.map(|span| span.trace).or(this.trace).map(trace::for_peer);
                 let header = RequestHeader { newest_layout: head, counted, older_layouts: also, budget_us, trace };
                 let request = header.into_request(body);
                 this.inner.metrics.transport.calls.inc();
@@ -789,7 +749,7 @@ impl Handler for Peers {
             && known.boot != peer.boot
             && self.inner.seen.responded_recently(peer.store, known.boot, self.inner.env.clock.now())
         {
-            return Err(format!("{} with store id {} of {}", rejection::ALREADY_RUNNING, peer.store, member.name));
+            return Err(format!("{ALREADY_RUNNING} with store id {} of {}", peer.store, member.name));
         }
         Ok(())
     }
@@ -800,16 +760,11 @@ impl Handler for Peers {
     }
 
     fn overhear(&self, foreign_node: &ForeignNode) {
-        self.inner.foreign_caller.send_replace(Some(foreign_node.clone()));
+        self.inner.handshakes.record_foreign_member(foreign_node);
     }
 
     fn member_since(&self) -> Option<Wall> {
         self.inner.handshakes.member_since.get().copied()
-    }
-
-    fn overhear_member(&self, foreign_node: &ForeignNode, member_since: Option<Wall>) {
-        self.overhear(foreign_node);
-        self.inner.handshakes.record_foreign_member(foreign_node, member_since);
     }
 
     fn handle(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply> {
@@ -925,12 +880,14 @@ impl Peers {
     }
 
     fn build_heartbeat(&self, to: StoreId) -> Heartbeat {
-        let owes = self.inner.replica.hints().waiting(to).is_some();
+        let has_hints_for_recipient = self.inner.replica.hints().waiting(to).is_some();
         let report = self.degradation().lock().report_for(to);
         let time = self.clock().now();
         Heartbeat {
             wall_ms: time.wall.0,
-            state: PeerFlags { owes, ..**self.inner.flags.load() }.bits() | report.bits() | time.verdict.bits(),
+            state: PeerFlags { has_hints_for_recipient, ..**self.inner.flags.load() }.bits()
+                | report.bits()
+                | time.verdict.bits(),
             progress: self.inner.replica.identity().progress(),
         }
     }

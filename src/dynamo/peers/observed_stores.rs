@@ -22,18 +22,18 @@ const ALIVE_WINDOW: Duration = Duration::from_millis(600);
 
 /// The newest observed state of one peer store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct StoreObservation {
+pub(crate) struct StoreObservation {
     /// The newest generation.
-    pub generation: u64,
+    pub(crate) generation: u64,
     /// The boot nonce of that generation.
-    pub boot: u64,
+    pub(crate) boot: u64,
     /// The highest progress counter.
-    pub progress: u64,
+    pub(crate) progress: u64,
 }
 
 /// The newest observed state of every peer store, used for rollback detection.
 #[derive(Debug, Default)]
-pub struct ObservedStores {
+pub(crate) struct ObservedStores {
     observations: Mutex<BTreeMap<StoreId, StoreObservation>>,
     answered: Mutex<BTreeMap<StoreId, (u64, Mono)>>,
     /// Held during a flush, so memory and disk are updated in the same order.
@@ -63,7 +63,7 @@ impl ObservedStores {
 
     /// Returns the newest observation of a store.
     #[must_use]
-    pub fn get(&self, store: StoreId) -> Option<StoreObservation> {
+    pub(crate) fn get(&self, store: StoreId) -> Option<StoreObservation> {
         self.observations.lock().get(&store).copied()
     }
 

@@ -27,7 +27,7 @@ struct RoutingFlags {
 
 impl From<PeerFlags> for RoutingFlags {
     fn from(flags: PeerFlags) -> Self {
-        Self { writes_blocked: flags.blocks_writes(), draining: flags.draining, unsynced: flags.needs_recovery() }
+        Self { writes_blocked: flags.blocks_writes, draining: flags.draining, unsynced: flags.needs_recovery }
     }
 }
 
@@ -115,7 +115,7 @@ mod tests {
             boot += u64::from(request == 'n');
             match request {
                 'h' | 'n' => recognition.on_heartbeat(store, boot, flags, now),
-                'u' => recognition.on_heartbeat(store, boot, PeerFlags { in_doubt: true, ..flags }, now),
+                'u' => recognition.on_heartbeat(store, boot, PeerFlags { needs_recovery: true, ..flags }, now),
                 'q' | 'r' => recognition.on_identity_check(store, boot, request == 'r'),
                 _ => now = now + VALID_FOR,
             }

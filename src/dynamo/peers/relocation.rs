@@ -164,8 +164,9 @@ impl Peers {
             }
             Err(_) => {
                 let now = self.inner.env.clock.now();
-                let is_unresponsive = self.down_causes().get(&node.store) == Some(&DownCause::Unresponsive);
-                let may_run = |item: &PeerStatus| item.up || is_unresponsive && now.since(item.since) < STALL_GRACE;
+                let is_unresponsive = |item: &PeerStatus| item.down_cause == Some(DownCause::Unresponsive);
+                let may_run =
+                    |item: &PeerStatus| item.up || is_unresponsive(item) && now.since(item.since) < STALL_GRACE;
                 self.up().get(node.store).is_some_and(may_run).then_some(MoveVerdict::Deferred)
             }
         }

@@ -61,7 +61,7 @@ impl Silence<'_> {
     }
 
     async fn answers_ping(self, peer: StoreId, timeout: Duration) -> bool {
-        // An older release refuses the ping, which is an answer too.
+        // A refusal is an answer too.
         let _ = self.0.send(peer, &Ping {}, timeout).await;
         self.has_just_replied(peer)
     }

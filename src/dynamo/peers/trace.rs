@@ -11,16 +11,14 @@ use tracing::{Instrument, Level, Span, trace, trace_span};
 use super::Peers;
 use crate::platform::env::{BoxFuture, Clock, Env};
 use crate::platform::request::{OpenSpan, RequestContext};
-use crate::platform::transport::messages::{PROTOCOL_WITH_SPANS, Reply, ReplyBody, Request, RequestBody, extension};
+use crate::platform::transport::messages::{Reply, ReplyBody, Request, RequestBody, extension};
 use crate::platform::transport::{CallError, CallResponse, Hello};
 use crate::protocol::quorum::ReplicaResult;
-use crate::protocol::types::{Bucket, Mono, StoreId, TraceId};
-
-pub use crate::dynamo::peers::compat::trace_aliases::*;
+use crate::protocol::types::{Bucket, Mono, TraceId};
 
 /// Returns whether the log filter enables request tracing.
 #[must_use]
-pub fn is_on() -> bool {
+pub(crate) fn is_on() -> bool {
     tracing::enabled!(target: "quorate::trace", Level::TRACE)
 }
 
@@ -57,13 +55,12 @@ pub(super) const fn result_of(answer: &Result<CallResponse, CallError>) -> Repli
     }
 }
 
-impl Peers {
-    /// Returns the trace to send to a member. An older release would take a span ID for a layout version.
-    pub(super) fn trace_for(&self, store: StoreId, trace: TraceId) -> TraceId {
-        let protocol = || Some(self.inner.up.load().get(store)?.hello.as_ref()?.protocol.1);
-        if trace.is_sampled() && protocol() >= Some(PROTOCOL_WITH_SPANS) { trace } else { trace.with_span(None, false) }
-    }
+/// Returns the trace to send to a member. Only a sampled one has a span.
+pub(super) fn for_peer(trace: TraceId) -> TraceId {
+    if trace.is_sampled() { trace } else { trace.with_span(None, false) }
+}
 
+impl Peers {
     /// Serves a request of a sampled trace in a span of its own.
     pub(super) fn serve_sampled(
         &self,
@@ -81,7 +78,7 @@ impl Peers {
 }
 
 /// Span and start time of a traced request on this node.
-pub struct RequestSpan {
+pub(crate) struct RequestSpan {
     span: Span,
     clock: Arc<dyn Clock>,
     began: Mono,
@@ -90,7 +87,7 @@ pub struct RequestSpan {
 impl RequestSpan {
     /// Starts the span of a client request.
     #[must_use]
-    pub fn to_client(env: &Env, trace: TraceId, verb: &'static str, bucket: &Bucket) -> Self {
+    pub(crate) fn to_client(env: &Env, trace: TraceId, verb: &'static str, bucket: &Bucket) -> Self {
         let bucket = bucket.as_str();
         Self::new(env, trace_span!(target: "quorate::trace", "client", %trace, verb, bucket))
     }
@@ -106,7 +103,7 @@ impl RequestSpan {
     }
 
     /// Runs `work` inside the span and logs its duration.
-    pub async fn run<T>(self, work: impl Future<Output = T>) -> T {
+    pub(crate) async fn run<T>(self, work: impl Future<Output = T>) -> T {
         let done = work.instrument(self.span.clone()).await;
         let took_us = u64::try_from(self.clock.now().since(self.began).as_micros()).unwrap_or(u64::MAX);
         self.span.in_scope(|| trace!(target: "quorate::trace", took_us, "served"));

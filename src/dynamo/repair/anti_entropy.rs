@@ -155,7 +155,7 @@ pub(crate) struct AntiEntropyOptions {
 
 /// A cloneable handle to the anti-entropy worker.
 #[derive(Clone)]
-pub struct AntiEntropy {
+pub(crate) struct AntiEntropy {
     inner: Arc<Inner>,
 }
 
@@ -315,17 +315,21 @@ impl AntiEntropy {
     }
 
     /// Sets the interval between comparisons of each pair of nodes.
-    pub fn set_interval(&self, interval: Duration) {
+    pub(crate) fn set_interval(&self, interval: Duration) {
         self.inner.interval.set(interval);
     }
 
     /// Runs anti-entropy with the other replicas immediately.
-    pub async fn repair(&self, scope: Scope) -> Repaired {
+    pub(crate) async fn repair(&self, scope: Scope) -> Repaired {
         self.repair_with_progress(&scope, &|_| {}).await.0
     }
 
     /// Like [`AntiEntropy::repair`], but reports progress to a callback and also returns the last error.
-    pub async fn repair_with_progress(&self, scope: &Scope, on_progress: ProgressFn<'_>) -> (Repaired, Option<String>) {
+    pub(crate) async fn repair_with_progress(
+        &self,
+        scope: &Scope,
+        on_progress: ProgressFn<'_>,
+    ) -> (Repaired, Option<String>) {
         let Some(snapshot) = self.inner.layout_manager.member_snapshot() else { return not_in_cluster() };
 
         let mut done = Repaired::default();
@@ -347,7 +351,7 @@ impl AntiEntropy {
     /// Returns the number of (partition, peer) pairs that a repair would compare, or `None` if this node is not a
     /// member.
     #[must_use]
-    pub fn pairs(&self, scope: &Scope) -> Option<u64> {
+    pub(crate) fn pairs(&self, scope: &Scope) -> Option<u64> {
         let snapshot = self.inner.layout_manager.member_snapshot()?;
         let shared = scope.peers(&snapshot).flat_map(|peer| scope.shared_with(&snapshot, peer).into_values());
         Some(shared.map(|partitions| partitions.len() as u64).sum())
@@ -392,7 +396,7 @@ impl AntiEntropy {
 
             if up_since.is_some() && schedule.at <= now {
                 let missing = owed
-                    || up.get(peer).is_some_and(|status| status.flags().catching_up)
+                    || up.get(peer).is_some_and(|status| status.flags.catching_up)
                     || self.inner.replica.hints().waiting(peer).is_some();
                 if missing && now < *schedule.postponed_since.get_or_insert(now) + timeout {
                     continue;
@@ -568,15 +572,9 @@ impl Comparison<'_> {
             let wanted = walk.next_reads(replica.recovery().first_hour());
             if wanted.is_empty() {
                 let leaves = walk.take_leaves();
-                match self.compare_slices(walk.params(), leaves.clone()).await? {
-                    slices::Ending::Compared { unfinished } => {
-                        walk.mark_unfinished(&unfinished);
-                        return Ok(());
-                    }
-                    // Both sides then scan the partitions again for each request.
-                    slices::Ending::Unsupported => walk.descend_into(&leaves),
-                }
-                continue;
+                let unfinished = self.compare_slices(walk.params(), leaves).await?;
+                walk.mark_unfinished(&unfinished);
+                return Ok(());
             }
 
             let mut read = BTreeMap::new();

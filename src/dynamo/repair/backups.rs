@@ -13,7 +13,7 @@ use tracing::debug;
 use super::WorkerRegistry;
 use super::pacer::{Pacer, Priority};
 use crate::dynamo::cluster::{LayoutManager, NodeContext};
-use crate::dynamo::peers::{ExtensionError, Peers};
+use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::Replica;
 use crate::kv::admin::backups::{PartDocument, SnapshotFile};
 use crate::kv::{Error, ErrorCode};
@@ -113,8 +113,7 @@ impl Backups {
             read_local(&self.replica, &self.pacer, request).await
         } else {
             self.peers.send(member.store, &request, READ_TIMEOUT).await.map_err(|error| {
-                let code = if error == ExtensionError::Unsupported { ErrorCode::NotYet } else { ErrorCode::NotServing };
-                Error::refused(code, format!("cannot read the snapshot on {name}: {error}"))
+                Error::refused(ErrorCode::NotServing, format!("cannot read the snapshot on {name}: {error}"))
             })?
         };
 

@@ -54,7 +54,7 @@ pub(crate) fn spawn(context: &NodeContext, registry: &WorkerRegistry) {
     }
 }
 
-/// Turns zstd on once the stored layout keeps older releases, which may be unable to read it, from starting.
+/// Turns zstd on with format version 5. Until then, the store must stay readable for the release that wrote it.
 async fn enable_zstd(replica: Replica, manager: LayoutManager) {
     let mut changes = manager.changes();
     while manager.newest().and_then(|layout| layout.lowest_release()).is_none() {

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tracing::{info, warn};
+use tracing::info;
 
 use super::failures::Failures;
 use super::pacer::Priority;
@@ -52,7 +52,7 @@ async fn run(node: NodeContext, worker: Worker, mut signal: RunSignal) {
             }
         }
 
-        log_failures(failures);
+        failures.log("cannot remove expired objects; will retry");
         if dropped > 0 {
             info!(dropped, "removed expired objects");
         }
@@ -65,7 +65,7 @@ async fn expire(node: &NodeContext, worker: &Worker, partition: PartitionId) -> 
     let mut dropped = 0;
     loop {
         let began = env.clock.now();
-        let (some, next) = replica.upkeep().expire_counted(partition, after).await?;
+        let (some, next) = replica.upkeep().expire(partition, after).await?;
         dropped += some;
         if some > 0 || next.is_some() {
             worker.rest(Priority::High, env.clock.now().since(began)).await;
@@ -75,15 +75,5 @@ async fn expire(node: &NodeContext, worker: &Worker, partition: PartitionId) -> 
             Some(next) => after = next,
             None => return replica.upkeep().deduct_expired(partition, |_| true).await.map(|()| dropped),
         }
-    }
-}
-
-/// Like [`Failures::log`], but with the log target and field names that this warning was released with.
-fn log_failures(failures: Failures) {
-    for (reason, partition, count) in failures.reasons {
-        warn!(%partition, count, fault = reason, "cannot remove expired objects; will retry");
-    }
-    if failures.others > 0 {
-        warn!(count = failures.others, "cannot remove expired objects; will retry (other reasons)");
     }
 }

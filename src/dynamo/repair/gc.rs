@@ -68,33 +68,33 @@ const MAX_ATTEMPTS: usize = 8;
 
 /// Configuration of tombstone GC.
 #[derive(Clone, Copy, Debug)]
-pub struct ReaperOptions {
+pub(crate) struct ReaperOptions {
     /// The GC grace period: the minimum age of a tombstone before removal.
-    pub linger: Duration,
+    pub(crate) linger: Duration,
     /// Period in which a client may retry a write.
-    pub idempotency_window: Duration,
+    pub(crate) idempotency_window: Duration,
     /// Maximum clock difference between nodes.
-    pub max_clock_drift: Duration,
+    pub(crate) max_clock_drift: Duration,
 }
 
 /// The tombstones awaiting GC in one partition.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct GcBacklog {
+pub(crate) struct GcBacklog {
     /// Number of tombstones not yet collected.
-    pub deletions: u64,
+    pub(crate) deletions: u64,
     /// Number of those tombstones that are past the grace period.
-    pub ripe: u64,
+    pub(crate) ripe: u64,
     /// The node that blocks GC, if any.
-    pub held_up: Option<GcBlockingNode>,
+    pub(crate) held_up: Option<GcBlockingNode>,
 }
 
 /// A node that blocks tombstone GC, and the reason.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct GcBlockingNode {
+pub(crate) struct GcBlockingNode {
     /// The blocking node's store ID.
-    pub by: StoreId,
+    pub(crate) by: StoreId,
     /// A human-readable reason.
-    pub why: String,
+    pub(crate) why: String,
 }
 
 /// State that the GC worker keeps between passes.
@@ -111,7 +111,7 @@ struct PassState {
 
 /// A cloneable handle to the tombstone GC worker.
 #[derive(Clone)]
-pub struct Reaper {
+pub(crate) struct Reaper {
     inner: Arc<Inner>,
 }
 
@@ -167,7 +167,7 @@ impl Reaper {
 
     /// Returns the effective GC grace period.
     #[must_use]
-    pub fn grace_period(&self) -> Duration {
+    pub(crate) fn grace_period(&self) -> Duration {
         let Inner { replica, grace_period, .. } = &*self.inner;
         if self.collects_early() { short_grace(replica.max_clock_drift()).min(*grace_period) } else { *grace_period }
     }
@@ -394,7 +394,7 @@ impl Reaper {
             while listed.len() < MAX_KEYS_PER_ROUND && bytes < MAX_ROUND_BYTES {
                 let mine = Arc::clone(&mine);
                 let began = env.clock.now();
-                let found = replica.gc().counted_deletions(partition, after.clone(), before, few, mine).await?;
+                let found = replica.gc().deletions(partition, after.clone(), before, few, mine).await?;
                 let GcCandidates { ripe, young, others, bytes: some, next: resume_at } = found;
                 bytes += some;
                 if others {

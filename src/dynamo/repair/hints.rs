@@ -80,13 +80,13 @@ const SYNC_POINT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Configuration of hinted handoff.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct HintOptions {
+pub(crate) struct HintOptions {
     /// Maximum age of a reference hint.
-    pub window: Duration,
+    pub(crate) window: Duration,
     /// Retention of request IDs, measured by the object's timestamps. Must be the same on all nodes.
-    pub idempotency_window: Duration,
+    pub(crate) idempotency_window: Duration,
     /// Maximum bytes sent per second; 0 is unlimited.
-    pub rate: u64,
+    pub(crate) rate: u64,
 }
 
 /// The state of hint delivery to one target.
@@ -256,7 +256,7 @@ impl Hints {
     }
 
     /// Sets the maximum age of reference hints.
-    pub fn set_window(&self, window: Duration) {
+    pub(crate) fn set_window(&self, window: Duration) {
         self.inner.window.set(window);
     }
 
@@ -852,7 +852,7 @@ impl Delivery<'_> {
 
 /// Waits up to `timeout` for all hints created by `until` to be removed (a sync point), including any since merged
 /// with newer ones. Returns the remaining counts by target.
-pub async fn wait_for(env: &Env, replica: &Replica, until: Wall, timeout: Duration) -> BTreeMap<StoreId, u64> {
+pub(crate) async fn wait_for(env: &Env, replica: &Replica, until: Wall, timeout: Duration) -> BTreeMap<StoreId, u64> {
     let mut remaining = BTreeMap::new();
     let is_drained = || {
         let targets = replica.hints().targets().into_keys();

@@ -237,7 +237,7 @@ async fn finish_moves(context: NodeContext, worker: Worker) {
             continue;
         };
         let class = layout.class_of(layout.settings(&bucket));
-        match replica.retry_if_overloaded(|| replica.upkeep().reclassify_paced(partition, &bucket, class, rest)).await {
+        match replica.retry_if_overloaded(|| replica.upkeep().reclassify(partition, &bucket, class, rest)).await {
             Ok(()) => delay = RETRY_DELAY,
             Err(error) => {
                 worker.record_error(format!("cannot reindex bucket {bucket} in partition {partition}: {error}"));

@@ -62,7 +62,7 @@ async fn run_expiry(node: NodeContext, gossiper: Gossiper) {
             tracker.pressure().forget_until(report.forgotten_until.min(latest));
         }
 
-        // A member with a disk, or of an older release, relies on the whole grace period in a GC round.
+        // A member with a disk relies on the whole grace period in a GC round.
         tracker.pressure().set_collects_early(is_pressed && reports.iter().all(Option::is_some));
         if is_pressed && let Err(error) = expire_all(&node, &layout).await {
             debug!(%error, "cannot remove expired keys early; will retry");

@@ -55,13 +55,13 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The recovery worker's counters and the operator's permissions to lose data.
 #[derive(Debug, Default)]
-pub struct RecoveryState {
+pub(crate) struct RecoveryState {
     /// Keys released from quarantine.
-    pub keys: AtomicU64,
+    pub(crate) keys: AtomicU64,
     /// Partitions completely synced.
-    pub partitions: AtomicU64,
+    pub(crate) partitions: AtomicU64,
     /// Keys discarded because no readable copy exists.
-    pub given_up: AtomicU64,
+    pub(crate) given_up: AtomicU64,
     /// Number of active data-loss permits per partition.
     accepted: Mutex<BTreeMap<PartitionId, usize>>,
 }
@@ -69,7 +69,7 @@ pub struct RecoveryState {
 impl RecoveryState {
     /// Allows recovery to discard a partition's unrecoverable data while any returned guard for it exists.
     #[must_use]
-    pub fn accept_loss(self: &Arc<Self>, partition: PartitionId) -> DataLossPermit {
+    pub(crate) fn accept_loss(self: &Arc<Self>, partition: PartitionId) -> DataLossPermit {
         *self.accepted().entry(partition).or_insert(0) += 1;
         DataLossPermit { recovery: Arc::clone(self), partition }
     }
@@ -85,7 +85,7 @@ impl RecoveryState {
 
 /// Guard that permits data loss during a partition's recovery until dropped.
 #[derive(Debug)]
-pub struct DataLossPermit {
+pub(crate) struct DataLossPermit {
     recovery: Arc<RecoveryState>,
     partition: PartitionId,
 }

@@ -43,11 +43,11 @@ const MAX_TRACKED_KEYS: usize = 10_000;
 
 /// Configuration of the scrub worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ScrubOptions {
+pub(crate) struct ScrubOptions {
     /// Interval between passes.
-    pub interval: Duration,
+    pub(crate) interval: Duration,
     /// Maximum bytes read per second; 0 is unlimited.
-    pub rate: u64,
+    pub(crate) rate: u64,
 }
 
 /// Results of the current or most recent scrub pass.
@@ -229,7 +229,7 @@ impl Scrub {
     }
 
     /// Sets the interval between scrub passes.
-    pub fn set_interval(&self, interval: Duration) {
+    pub(crate) fn set_interval(&self, interval: Duration) {
         self.inner.interval.set(interval);
     }
 

@@ -31,7 +31,7 @@ use attendance::Attendance;
 pub(crate) use attendance::Required;
 use error::{AttemptError, RequestError};
 use participant::clear_unfinished;
-pub use participant::{GIVES_UP_AFTER, handle_snapshot_request};
+pub(crate) use participant::handle_snapshot_request;
 use preparation::Preparation;
 
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
@@ -50,10 +50,10 @@ use crate::protocol::snapshot::{FORMAT, Manifest, MemberCopy, SnapshotDriver, Sn
 use crate::protocol::types::StoreId;
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
-/// Initial and maximum interval between polls. Both must be far below [`GIVES_UP_AFTER`].
+/// Initial and maximum interval between polls. Both must be far below [`participant::GIVES_UP_AFTER`].
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Time for which a member may be unreachable. Must be below [`GIVES_UP_AFTER`].
+/// Time for which a member may be unreachable. Must be below [`participant::GIVES_UP_AFTER`].
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time until all stores are copied, during which data removal is suspended.
 const COPY_TIMEOUT: Duration = Duration::from_secs(600);
@@ -64,7 +64,7 @@ const CONFLICT_BACKOFF: Backoff = Backoff { base: Duration::from_secs(1), cap: D
 
 /// A cloneable handle for creating, listing and removing cluster snapshots.
 #[derive(Clone)]
-pub struct Snapshots {
+pub(crate) struct Snapshots {
     env: Env,
     replica: Replica,
     peers: Peers,
@@ -81,18 +81,18 @@ impl std::fmt::Debug for Snapshots {
 
 /// Progress of a cluster snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SnapshotRoundProgress {
+pub(crate) struct SnapshotRoundProgress {
     /// The current step, or the condition that delays the start.
-    pub step: Result<SnapshotStep, SnapshotWaitReason>,
+    pub(crate) step: Result<SnapshotStep, SnapshotWaitReason>,
     /// Number of members that have finished the step.
-    pub done: u64,
+    pub(crate) done: u64,
     /// Total number of members.
-    pub members: u64,
+    pub(crate) members: u64,
 }
 
 /// A condition that delays the start of a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SnapshotWaitReason {
+pub(crate) enum SnapshotWaitReason {
     /// A layout change is in progress.
     OneLayout,
     /// Another snapshot is in progress.
@@ -101,11 +101,11 @@ pub enum SnapshotWaitReason {
 
 /// The snapshots stored on the cluster's members.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct StoredSnapshots {
+pub(crate) struct StoredSnapshots {
     /// Each snapshot's manifest and the names of the members that have their part.
-    pub snapshots: Vec<(Manifest, BTreeSet<String>)>,
+    pub(crate) snapshots: Vec<(Manifest, BTreeSet<String>)>,
     /// Names of the members that could not be queried, with the errors.
-    pub unheard: Vec<(String, String)>,
+    pub(crate) unheard: Vec<(String, String)>,
 }
 
 impl Snapshots {
@@ -126,18 +126,9 @@ impl Snapshots {
     /// Takes a snapshot that includes all writes acknowledged before the call, and reports progress to a callback.
     ///
     /// # Errors
-    /// Fails if a member is down, refuses or has a full disk, or during a layout change. Partial copies are removed;
+    /// Fails if a `required` member is down, refuses or has a full disk, or during a layout change. Partial copies are removed;
     /// unreachable members remove theirs after a timeout.
-    pub async fn make(
-        &self,
-        name: &str,
-        report_progress: &(dyn Fn(SnapshotRoundProgress) + Send + Sync),
-    ) -> Result<Manifest, String> {
-        self.make_with(name, Required::All, &CancellationToken::new(), report_progress).await
-    }
-
-    /// Like [`Snapshots::make`], but may leave out members. The manifest lists only those that took part.
-    pub(crate) async fn make_with(
+    pub(crate) async fn make(
         &self,
         name: &str,
         required: Required,
@@ -428,7 +419,7 @@ impl Snapshots {
     }
 
     /// Lists the snapshots stored on all members.
-    pub async fn list(&self) -> Result<StoredSnapshots, String> {
+    pub(crate) async fn list(&self) -> Result<StoredSnapshots, String> {
         let layouts = self.layout_manager.snapshot().ok_or("this node is not in a cluster")?;
 
         let mut kept = StoredSnapshots::default();
@@ -455,7 +446,7 @@ impl Snapshots {
     ///
     /// # Errors
     /// Lists the members that failed, with reasons. The others have removed it.
-    pub async fn remove(&self, name: &str) -> Result<(), String> {
+    pub(crate) async fn remove(&self, name: &str) -> Result<(), String> {
         let layouts = self.layout_manager.snapshot().ok_or("this node is not in a cluster")?;
         let request = SnapshotStepRequest {
             step: SnapshotRequestStep::Remove.into(),

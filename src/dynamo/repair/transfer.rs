@@ -419,7 +419,7 @@ impl Transfers {
         let Some(newest) = layout_manager.newest().filter(|newest| newest.fleet().is_some()) else { return false };
 
         let up = peers.up();
-        let is_draining = |store| up.is_up(store) && up.get(store).is_some_and(|peer| peer.flags().draining);
+        let is_draining = |store| up.is_up(store) && up.get(store).is_some_and(|peer| peer.flags.draining);
         newest.leaving().next().is_some() || newest.members().iter().any(|member| is_draining(member.store))
     }
 

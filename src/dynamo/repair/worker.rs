@@ -21,7 +21,7 @@ use crate::protocol::types::{Setting, Wall};
 
 /// A cloneable registry of a node's background workers.
 #[derive(Clone)]
-pub struct WorkerRegistry {
+pub(crate) struct WorkerRegistry {
     clock: Arc<dyn Clock>,
     pub(super) pacer: Arc<Pacer>,
     workers: Arc<Mutex<Vec<Worker>>>,
@@ -36,7 +36,8 @@ impl std::fmt::Debug for WorkerRegistry {
 impl WorkerRegistry {
     /// Creates an empty registry, whose workers run at full speed.
     #[must_use]
-    pub fn new(env: &Env) -> Self {
+    #[cfg(test)]
+    pub(crate) fn new(env: &Env) -> Self {
         Self::paced_by(env, Pacer::new(env, || Load::Idle))
     }
 
@@ -77,13 +78,13 @@ impl WorkerRegistry {
 
     /// Returns all workers in registration order.
     #[must_use]
-    pub fn all(&self) -> Vec<Worker> {
+    pub(crate) fn all(&self) -> Vec<Worker> {
         self.workers.lock().clone()
     }
 
     /// Looks up a worker by name.
     #[must_use]
-    pub fn named(&self, name: &str) -> Option<Worker> {
+    pub(crate) fn named(&self, name: &str) -> Option<Worker> {
         self.all().into_iter().find(|worker| worker.name() == name)
     }
 }
@@ -98,22 +99,22 @@ struct WorkerControl {
 
 /// The activity and last error of a background worker.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct WorkerStatus {
+pub(crate) struct WorkerStatus {
     /// Number of runs in progress.
-    pub running: u32,
+    pub(crate) running: u32,
     /// Completed and total units of work, if known.
-    pub progress: Option<(u64, u64)>,
+    pub(crate) progress: Option<(u64, u64)>,
     /// Runs that have ended since the node started.
-    pub runs: u64,
+    pub(crate) runs: u64,
     /// End time of the last run.
-    pub ended: Option<Wall>,
+    pub(crate) ended: Option<Wall>,
     /// The last error and its time.
-    pub error: Option<(String, Wall)>,
+    pub(crate) error: Option<(String, Wall)>,
 }
 
 /// A cloneable handle for observing and controlling a background worker.
 #[derive(Clone)]
-pub struct Worker {
+pub(crate) struct Worker {
     inner: Arc<Inner>,
 }
 
@@ -137,24 +138,24 @@ impl std::fmt::Debug for Worker {
 impl Worker {
     /// Returns the worker's name.
     #[must_use]
-    pub fn name(&self) -> &'static str {
+    pub(crate) fn name(&self) -> &'static str {
         self.inner.name
     }
 
     /// Returns a one-sentence description of the worker.
     #[must_use]
-    pub fn description(&self) -> &'static str {
+    pub(crate) fn description(&self) -> &'static str {
         self.inner.description
     }
 
     /// Returns the rate limit in bytes per second (0 is unlimited), or `None` if the worker does not support one.
     #[must_use]
-    pub fn rate(&self) -> Option<u64> {
+    pub(crate) fn rate(&self) -> Option<u64> {
         self.inner.rate.as_ref().map(Setting::get)
     }
 
     /// Sets the rate limit in bytes per second, if the worker supports one.
-    pub fn set_rate(&self, rate: u64) {
+    pub(crate) fn set_rate(&self, rate: u64) {
         if let Some(budget) = &self.inner.rate {
             budget.set(rate);
         }
@@ -162,19 +163,19 @@ impl Worker {
 
     /// Returns the worker's current status.
     #[must_use]
-    pub fn log(&self) -> WorkerStatus {
+    pub(crate) fn log(&self) -> WorkerStatus {
         self.lock().clone()
     }
 
     /// Returns whether a pause has been requested.
     #[must_use]
-    pub fn is_paused(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         self.inner.control.borrow().paused
     }
 
     /// Returns `paused`, `running` or `idle`.
     #[must_use]
-    pub fn state(&self) -> &'static str {
+    pub(crate) fn state(&self) -> &'static str {
         match (self.is_paused(), self.lock().running) {
             (true, _) => "paused",
             (false, 0) => "idle",
@@ -183,17 +184,17 @@ impl Worker {
     }
 
     /// Pauses the worker at its next safe point, until [`Worker::resume`] or a node restart.
-    pub fn pause(&self) {
+    pub(crate) fn pause(&self) {
         self.inner.control.send_modify(|orders| orders.paused = true);
     }
 
     /// Resumes a paused worker.
-    pub fn resume(&self) {
+    pub(crate) fn resume(&self) {
         self.inner.control.send_modify(|orders| orders.paused = false);
     }
 
     /// Triggers a run now or, if the worker is paused, when it resumes.
-    pub fn run(&self) {
+    pub(crate) fn run(&self) {
         self.inner.control.send_modify(|orders| orders.runs += 1);
     }
 

@@ -113,7 +113,7 @@ impl DiskSpaceTracker {
     }
 
     /// Sets the reserve of a disk, effective from the next measurement.
-    pub fn set_reserve(&self, reserve: Reserve) {
+    pub(crate) fn set_reserve(&self, reserve: Reserve) {
         if !self.is_memory {
             self.reserve.set(reserve);
         }

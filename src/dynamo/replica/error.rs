@@ -3,8 +3,10 @@
 use thiserror::Error;
 
 use super::WriteBlockReason;
+use crate::platform::metrics::Breach;
 use crate::platform::storage::StorageError;
 use crate::platform::transport::messages::RefusalCode;
+use crate::protocol::causality::mergeable::Rejection;
 use crate::protocol::gc::StaleEpochError;
 
 /// A failed local replica operation. It never counts toward a quorum.
@@ -63,6 +65,12 @@ pub enum ReplicaError {
      clock is far in the future"
     )]
     EndOfTime,
+    /// The object's state does not allow the write.
+    #[error("{0}")]
+    Rejected(Rejection),
+    /// A safety check has failed.
+    #[error("{0}")]
+    Breach(Breach),
     /// The Idempotency-Key was already used for a different request.
     #[error("the Idempotency-Key was already used for a different request; use a new key")]
     IdempotencyReused,
@@ -85,7 +93,7 @@ pub enum ReplicaError {
 impl ReplicaError {
     /// Returns the error code to send to a peer.
     #[must_use]
-    pub fn refusal(&self) -> RefusalCode {
+    pub(crate) fn refusal(&self) -> RefusalCode {
         match self {
             Self::Damaged | Self::HintUnreadable => RefusalCode::Damaged,
             Self::Syncing => RefusalCode::Syncing,
@@ -99,6 +107,8 @@ impl ReplicaError {
             Self::TooOld(_) => RefusalCode::Sealed,
             Self::Malformed(_)
             | Self::EndOfTime
+            | Self::Rejected(_)
+            | Self::Breach(_)
             | Self::IdempotencyReused
             | Self::TooManySiblings { .. }
             | Self::ObjectTooLarge { .. } => RefusalCode::Malformed,

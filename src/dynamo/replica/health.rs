@@ -99,7 +99,7 @@ impl Health {
 
     /// Whether the key is quarantined.
     #[must_use]
-    pub fn is_quarantined(&self, stored: &Bytes) -> bool {
+    pub(crate) fn is_quarantined(&self, stored: &Bytes) -> bool {
         !self.is_healthy() && self.problems.lock().quarantined.contains_key(stored)
     }
 
@@ -134,7 +134,7 @@ impl Health {
 
     /// Returns a token that changes each time the partition is flagged unsynced, or `None` if it is synced.
     #[must_use]
-    pub fn resync_token(&self, partition: PartitionId) -> Option<u64> {
+    pub(crate) fn resync_token(&self, partition: PartitionId) -> Option<u64> {
         self.problems.lock().unsynced.get(&partition).copied()
     }
 

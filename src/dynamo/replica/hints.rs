@@ -32,12 +32,12 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tracing::error;
 
-pub use fallback::ValueHintRequest;
-pub use record::{Hint, HintedObject};
+pub(crate) use fallback::ValueHintRequest;
+pub use record::Hint;
 pub(super) use record::{hint_key, target_of};
 use record::{hint_size, partition_of};
 use scan::HintScan;
-pub use stats::{HintStats, TargetHintStats};
+pub(crate) use stats::{HintStats, TargetHintStats};
 
 use super::place::Place;
 use super::shard::{Merged, Op, Shard};
@@ -53,7 +53,7 @@ const PAGE_BYTES: usize = 1 << 20;
 
 /// The reason for removing a hint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum HintEnd {
+pub(crate) enum HintEnd {
     /// All intended replicas acknowledged it.
     Replayed,
     /// It was discarded without an acknowledgement.
@@ -313,7 +313,7 @@ impl Replica {
     /// Counts the value hints that replicas will reject because they predate a sealed GC epoch. These exist only after
     /// a rollback of this data directory.
     #[must_use]
-    pub fn refused_hints(&self) -> u64 {
+    pub(crate) fn refused_hints(&self) -> u64 {
         let kept = self.inner.hints.value_hints_by_epoch().into_iter();
         kept.filter(|((partition, read), _)| Epoch(*read) < self.gc().highest_known_sealed(*partition))
             .map(|(_, count)| count)
@@ -322,7 +322,7 @@ impl Replica {
 
     /// Stores reference hints for replicas that missed `revision`. The local store must have that version or a newer
     /// one.
-    pub async fn store_reference_hints(
+    pub(crate) async fn store_reference_hints(
         &self,
         place: Place,
         revision: Digest,
@@ -333,7 +333,7 @@ impl Replica {
 
     /// Like [`Self::store_reference_hints`], but backdates the hints to `since`. Used when redirecting a hint, so that
     /// a sync point still waits for it.
-    pub async fn store_reference_hints_since(
+    pub(crate) async fn store_reference_hints_since(
         &self,
         place: Place,
         revision: Digest,
@@ -348,7 +348,7 @@ impl Replica {
     }
 
     /// Removes a hint if it still has `revision`. Read the revision before reading the object to send.
-    pub async fn remove_hint(
+    pub(crate) async fn remove_hint(
         &self,
         target: StoreId,
         stored: Bytes,
@@ -369,7 +369,11 @@ impl Replica {
     }
 
     /// Clears a partition's anti-entropy mark if its mark count ([`HintStats::marked`]) is unchanged.
-    pub async fn clear_mark_if_unchanged(&self, partition: PartitionId, mark_count: u64) -> Result<(), ReplicaError> {
+    pub(crate) async fn clear_mark_if_unchanged(
+        &self,
+        partition: PartitionId,
+        mark_count: u64,
+    ) -> Result<(), ReplicaError> {
         self.run(partition, move |shard| {
             if !shard.hints.clear_mark_if_unchanged(partition, mark_count) {
                 return Ok(());

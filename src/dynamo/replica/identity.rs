@@ -28,7 +28,7 @@ use crate::protocol::types::{ActorId, Incarnation, Mono, NodeId, OwnershipId, Pa
 
 /// The reason for starting a new incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Renewal {
+pub(crate) enum Renewal {
     /// The directory is new.
     New,
     /// The previous shutdown was unclean.
@@ -91,11 +91,11 @@ impl fmt::Display for WriteBlockReason {
 
 /// The state of a data directory at startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Opened {
+pub(crate) struct Opened {
     /// The directory was empty: its ids are new.
-    pub new: bool,
+    pub(crate) new: bool,
     /// The last stop was clean.
-    pub clean: bool,
+    pub(crate) clean: bool,
 }
 
 #[derive(Debug)]
@@ -278,13 +278,13 @@ impl Identity {
 
     /// Returns the stored record of the previous process run.
     #[must_use]
-    pub const fn previous_run(&self) -> PreviousRun {
+    pub(crate) const fn previous_run(&self) -> PreviousRun {
         self.previous_run
     }
 
     /// Returns whether the data directory was new or cleanly shut down at startup.
     #[must_use]
-    pub const fn opened(&self) -> Opened {
+    pub(crate) const fn opened(&self) -> Opened {
         self.opened
     }
 
@@ -344,7 +344,7 @@ impl Identity {
 
     /// Returns the progress counter reached by earlier process runs.
     #[must_use]
-    pub fn known_progress(&self) -> u64 {
+    pub(crate) fn known_progress(&self) -> u64 {
         self.known_progress.load(Ordering::Acquire)
     }
 
@@ -390,13 +390,13 @@ impl Identity {
     /// Returns whether this directory ran `generation` with a different boot nonce, so that the run a peer saw belongs
     /// to a copy.
     #[must_use]
-    pub fn is_foreign_run(&self, generation: u64, boot: u64) -> bool {
+    pub(crate) fn is_foreign_run(&self, generation: u64, boot: u64) -> bool {
         self.history.get(&generation).is_some_and(|own| *own != boot)
     }
 
     /// Applies the decision of [`on_start`](crate::protocol::causality::on_start) to keep or replace the incarnation. Writes
     /// begin once [`WriteBlockReason::Starting`] is lifted.
-    pub fn apply_startup_decision(&self, start: StartupDecision) -> Result<(), StorageError> {
+    pub(crate) fn apply_startup_decision(&self, start: StartupDecision) -> Result<(), StorageError> {
         match start {
             StartupDecision::SameIncarnation => {
                 info!(incarnation = %self.label(), "keeping the incarnation: the shutdown was clean and a peer confirmed the previous run");
@@ -413,7 +413,7 @@ impl Identity {
     }
 
     /// Generates and flushes a new incarnation, which all later writes use.
-    pub fn renew(&self, reason: Renewal) -> Result<(), StorageError> {
+    pub(crate) fn renew(&self, reason: Renewal) -> Result<(), StorageError> {
         let _changing = self.changing.lock();
         let incarnation = Incarnation(self.env.entropy.u128());
         let mut batch = Batch::new();
@@ -442,7 +442,7 @@ impl Identity {
     }
 
     /// Generates and flushes a new ownership ID for a partition, which changes its actor ID.
-    pub fn renew_ownership_id(&self, partition: PartitionId) -> Result<(), StorageError> {
+    pub(crate) fn renew_ownership_id(&self, partition: PartitionId) -> Result<(), StorageError> {
         self.renew_ownership_ids(&[partition])
     }
 
@@ -464,7 +464,7 @@ impl Identity {
     }
 
     /// Blocks version assignment for a reason. Returns false if that block was already set.
-    pub fn block_writes(&self, reason: WriteBlockReason) -> bool {
+    pub(crate) fn block_writes(&self, reason: WriteBlockReason) -> bool {
         self.write_blocks.fetch_or(reason as u8, Ordering::AcqRel) & reason as u8 == 0
     }
 
@@ -502,7 +502,7 @@ impl Identity {
 
     /// Writes the clean-shutdown marker; call it after the last commit. Skipped if the startup check never finished,
     /// because the incarnation is then unverified.
-    pub fn mark_clean(&self) -> Result<(), StorageError> {
+    pub(crate) fn mark_clean(&self) -> Result<(), StorageError> {
         self.block_writes(WriteBlockReason::Stopping);
         if !self.settled.load(Ordering::Acquire) {
             return Ok(());
@@ -546,7 +546,7 @@ impl Identity {
     }
 
     /// Returns the actor ID of this node's writes in `partition`.
-    pub fn actor_id(&self, partition: PartitionId) -> ActorId {
+    pub(crate) fn actor_id(&self, partition: PartitionId) -> ActorId {
         self.actor(partition).0
     }
 

@@ -31,7 +31,7 @@ fn tick_of(time: Wall) -> Option<u32> {
 
 /// Number of unused version-vector entries tolerated before pruning. The other replicas of a healthy cluster account
 /// for this many, and their next writes would add them back.
-pub const UNUSED: usize = 4;
+pub(crate) const UNUSED: usize = 4;
 
 /// An object's visibility in a key listing, according to its index entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

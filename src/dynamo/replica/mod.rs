@@ -11,7 +11,6 @@
 mod activity;
 mod change_log;
 mod clock_status;
-mod compat;
 mod disk_space;
 mod error;
 mod health;
@@ -45,30 +44,31 @@ use crate::platform::request::{OpenSpan, RequestContext};
 use crate::protocol::types::sync::Mutex;
 
 pub(crate) use clock_status::{ClockPair, Judgement};
-pub use disk_space::{DiskSpaceTracker, Reserve};
+pub use disk_space::Reserve;
 pub use error::ReplicaError;
-pub use health::Health;
-pub use hints::{Hint, HintEnd, HintPage, HintStats, HintedObject, TargetHintStats, ValueHintRequest};
-pub use identity::{Identity, Opened, Renewal, WriteBlockReason};
-pub use index::UNUSED;
+pub(crate) use health::Health;
+pub use hints::Hint;
+pub(crate) use hints::{HintEnd, HintPage, TargetHintStats, ValueHintRequest};
+pub(crate) use identity::Renewal;
+pub use identity::{Identity, WriteBlockReason};
+pub(crate) use index::UNUSED;
 pub(crate) use observer::{Change, CommitObserver};
-pub(crate) use place::bucket_of;
-pub use place::{Place, name_of, range_of};
-pub(crate) use recovery::Recovery;
+pub use place::{Place, name_of};
+pub(crate) use place::{bucket_of, range_of};
 pub(crate) use recovery::bulk::Quarantined;
 pub(crate) use recovery::ingest::{PageLoader, Pages};
 pub(crate) use recovery::isolated_writes::{ISOLATED_AFTER, IsolatedWrites};
-pub use recovery::page::{InvalidInventory, Inventory, PartitionPage};
+pub(crate) use recovery::page::Inventory;
 pub(crate) use recovery::recent::MAX_RECENT_AGE;
-pub use recovery::restored::{clear_meta, copied_from, restore};
+pub use recovery::restored::restore;
+pub(crate) use recovery::restored::{clear_meta, copied_from};
 pub(crate) use recovery::stranded::StrandedKeys;
+pub(crate) use recovery::{Recovery, snapshot};
 pub(crate) use requests::claim::Claim;
-pub(crate) use requests::client_write::LocalWrite;
-pub use requests::client_write::VersionedWrite;
+pub(crate) use requests::client_write::{LocalWrite, VersionedWrite};
 pub(crate) use requests::conflict_log::{ConflictLog, Predecessors};
-pub(crate) use requests::list::RangeQuery;
-pub use requests::list::{Listing, LocalListEntry, LocalListQuery};
-pub(crate) use requests::mergeable::WriteFailure;
+pub use requests::list::Listing;
+pub(crate) use requests::list::{LocalListEntry, LocalListQuery, RangeQuery};
 pub(crate) use requests::read::{DigestRead, LocalRead};
 pub(crate) use requests::register::{Phase, Vote};
 pub(crate) use secondary::{IndexPhase, LocalIndexes};
@@ -77,15 +77,14 @@ pub(crate) use upkeep::Upkeep;
 pub use upkeep::audit::{Audit, audit};
 pub(crate) use upkeep::census::Size;
 pub(crate) use upkeep::class::bucket_prefix;
-pub(crate) use upkeep::delete::PurgeCursor;
-pub use upkeep::delete::{BucketFn, DigestPage};
+pub(crate) use upkeep::delete::{BucketFn, PurgeCursor};
 pub(crate) use upkeep::expiry::expire_early;
-pub(crate) use upkeep::gc::Gc;
-pub use upkeep::gc::GcCandidates;
+pub(crate) use upkeep::gc::{Gc, GcCandidates};
 pub(crate) use upkeep::old_copies::remove_old_copies;
 pub(crate) use upkeep::pressure::short_grace;
 pub(crate) use upkeep::scan::end_of_bucket;
-pub use upkeep::scrub::{Leaves, Scrubbed};
+pub use upkeep::scrub::Leaves;
+pub(crate) use upkeep::scrub::Scrubbed;
 
 use crate::platform::env::{Blocking, Buggify, Clock, Deadline, Env, rare_paths};
 use crate::platform::metrics::Metrics;
@@ -106,9 +105,6 @@ use upkeep::{class, expiry_holds};
 pub(crate) use recovery::copied;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 pub(crate) use recovery::salvage;
-pub(crate) use recovery::snapshot;
-
-pub use compat::*;
 
 /// Each reader has one disk read in flight.
 const READERS_PER_SHARD: usize = 4;
@@ -208,8 +204,8 @@ impl Inner {
 
 /// An in-flight local write. Yields the versioned object to replicate, then signals local durability.
 #[derive(Debug)]
-pub struct PendingWrite {
-    versioned: oneshot::Receiver<Result<VersionedWrite, WriteFailure>>,
+pub(crate) struct PendingWrite {
+    versioned: oneshot::Receiver<Result<VersionedWrite, ReplicaError>>,
     committed: oneshot::Receiver<shard::Merged>,
     claim: Claim,
     _span: Option<Box<OpenSpan>>,
@@ -217,12 +213,8 @@ pub struct PendingWrite {
 
 impl PendingWrite {
     /// Waits until the write has been assigned its dot. Call once, before [`Self::durable`].
-    pub async fn versioned(&mut self) -> Result<VersionedWrite, ReplicaError> {
-        Ok(self.versioned_or_rejected().await?)
-    }
-
-    pub(crate) async fn versioned_or_rejected(&mut self) -> Result<VersionedWrite, WriteFailure> {
-        (&mut self.versioned).await.unwrap_or(Err(ReplicaError::Stopping.into()))
+    pub(crate) async fn versioned(&mut self) -> Result<VersionedWrite, ReplicaError> {
+        (&mut self.versioned).await.unwrap_or(Err(ReplicaError::Stopping))
     }
 
     /// Returns the claim that withdraws the write, if it is taken before the write has its dot.
@@ -231,7 +223,7 @@ impl PendingWrite {
     }
 
     /// Waits for the local commit and returns whether it was flushed.
-    pub async fn durable(self) -> Result<bool, ReplicaError> {
+    pub(crate) async fn durable(self) -> Result<bool, ReplicaError> {
         self.committed.await.unwrap_or(Err(ReplicaError::Stopping)).map(|stored| stored.flushed)
     }
 }
@@ -287,15 +279,21 @@ impl Replica {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    pub(crate) const fn upkeep(&self) -> Upkeep<'_> {
+    /// Returns the upkeep of this replica.
+    #[must_use]
+    pub const fn upkeep(&self) -> Upkeep<'_> {
         Upkeep { replica: self }
     }
 
-    pub(crate) fn gc(&self) -> Gc<'_> {
+    /// Returns the tombstone GC of this replica.
+    #[must_use]
+    pub fn gc(&self) -> Gc<'_> {
         Gc { replica: self, states: &self.inner.gc_states }
     }
 
-    pub(crate) fn recovery(&self) -> Recovery<'_> {
+    /// Returns the recovery operations of this replica.
+    #[must_use]
+    pub fn recovery(&self) -> Recovery<'_> {
         Recovery { replica: self, snapshotting: &self.inner.snapshotting }
     }
 
@@ -363,11 +361,6 @@ impl Replica {
         answered.await.unwrap_or(Err(ReplicaError::Stopping))
     }
 
-    /// Queues a client write to be assigned a dot and committed. It proceeds even if the returned handle is dropped.
-    pub fn submit_write(&self, request: ClientWriteRequest) -> Result<PendingWrite, ReplicaError> {
-        self.queue_write(request.into())
-    }
-
     /// Queues a client's write at the shard of its partition.
     pub(crate) fn queue_write(&self, write: LocalWrite) -> Result<PendingWrite, ReplicaError> {
         self.inject_overload()?;
@@ -387,13 +380,13 @@ impl Replica {
     }
 
     /// Quarantines a key whose record could not be decoded.
-    pub async fn quarantine_key(&self, place: Place) {
+    pub(crate) async fn quarantine_key(&self, place: Place) {
         // Ignore the error: a stopped shard serves no reads.
         let _ = self.run(place.partition, move |shard| shard.quarantine(&place, "its record cannot be decoded")).await;
     }
 
     /// Durably writes node state, such as layouts and peer records, to [`Keyspace::Meta`].
-    pub async fn persist_meta(&self, entries: Vec<(Bytes, Bytes)>) -> Result<(), ReplicaError> {
+    pub(crate) async fn persist_meta(&self, entries: Vec<(Bytes, Bytes)>) -> Result<(), ReplicaError> {
         self.run(PartitionId(0), move |shard| {
             let mut batch = Batch::new();
             for (key, value) in entries {

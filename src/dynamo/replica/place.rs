@@ -73,7 +73,7 @@ pub fn name_of(stored: &Bytes) -> Option<(ObjectId, u64)> {
 
 /// Returns a partition's half-open storage key range. The end is `None` for partition `u32::MAX`.
 #[must_use]
-pub fn range_of(partition: PartitionId) -> (Bytes, Option<Bytes>) {
+pub(crate) fn range_of(partition: PartitionId) -> (Bytes, Option<Bytes>) {
     let at = |p: u32| Bytes::copy_from_slice(&p.to_be_bytes());
     (at(partition.0), partition.0.checked_add(1).map(at))
 }

@@ -162,7 +162,7 @@ impl LocalIndex {
         self.tallies.lock().get(partition)
     }
 
-    /// Returns whether expired values keep their entries. Release 0.6.0 would not restore them when a key is written again.
+    /// Returns whether expired values keep their entries, as the rules of version 1 have it.
     fn keeps_expired_entries(&self) -> bool {
         self.codec.version == IndexVersion::V1
     }

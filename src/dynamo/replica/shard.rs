@@ -40,7 +40,7 @@ use super::upkeep::class::{Classes, bucket_prefix_of};
 use super::upkeep::derived::Changes;
 use super::upkeep::leaves::{Element, LeafScan};
 use super::upkeep::scan::{ChunkRead, Running};
-use super::{Claim, ReplicaError, ReplicaOptions, WriteFailure};
+use super::{Claim, ReplicaError, ReplicaOptions};
 use crate::platform::env::{Blocking, Env, bugs};
 use crate::platform::storage::{Batch, Committed, Durability, Keyspace, StorageError};
 use crate::protocol::causality::{
@@ -134,7 +134,7 @@ pub(super) enum Op {
     ClientWrite {
         write: Box<LocalWrite>,
         claim: Claim,
-        on_version: oneshot::Sender<Result<VersionedWrite, WriteFailure>>,
+        on_version: oneshot::Sender<Result<VersionedWrite, ReplicaError>>,
         on_commit: oneshot::Sender<Merged>,
     },
     AddToRegister {
@@ -207,7 +207,7 @@ struct Draft {
     loaded: BTreeMap<Bytes, Loaded>,
     hints: HintWork,
     waiting: Vec<Waiter>,
-    versioned: EarlyReplies<Result<VersionedWrite, WriteFailure>>,
+    versioned: EarlyReplies<Result<VersionedWrite, ReplicaError>>,
     added: EarlyReplies<Added>,
     mended: Vec<Bytes>,
     /// False if the batch has only reference hints, which need no flush.

@@ -107,26 +107,30 @@ impl TestReplica {
         self.replica.identity().unblock_writes(WriteBlockReason::Starting);
     }
 
-    pub(super) fn request(&self, key: &str, value: &str) -> ClientWriteRequest {
+    pub(super) fn request(&self, key: &str, value: &str) -> LocalWrite {
         let payload = Payload { value: Some(value.to_owned().into()), ..Payload::default() };
-        ClientWriteRequest {
+        LocalWrite {
             place: place(key),
-            write: Write { payload, supersedes: Supersedes::Tombstones, request: None },
+            change: Write { payload, supersedes: Supersedes::Tombstones, request: None },
             rules: MergeRules::default(),
             class: 3,
             max_siblings: 64,
             max_object: 1 << 22,
             deadline: self.env.clock.now() + Duration::from_secs(60),
             flush: false,
-            stands_for: None,
+            fallback_for: None,
+            replaces: None,
+            first_attempt: None,
+            expiry: crate::protocol::causality::ExpiryChange::Replace,
+            behind: Duration::ZERO,
         }
     }
 
     pub(super) async fn mint(
         &self,
-        request: ClientWriteRequest,
+        request: LocalWrite,
     ) -> Result<(VersionedWrite, Result<bool, ReplicaError>), ReplicaError> {
-        let mut minting = self.replica.submit_write(request)?;
+        let mut minting = self.replica.queue_write(request)?;
         let coordinated = minting.versioned().await?;
         Ok((coordinated, minting.durable().await))
     }
@@ -235,8 +239,8 @@ async fn below_disk_reserve_new_values_are_rejected_and_deletes_accepted() {
     assert_eq!(node.merge("k", &written.object, MergeCause::Written).await, Ok(true));
     assert_eq!(node.object("k").await, Some(written.object.clone()));
     let mut delete = node.request("k", "");
-    delete.write.payload.value = None;
-    delete.write.supersedes = Supersedes::Seen;
+    delete.change.payload.value = None;
+    delete.change.supersedes = Supersedes::Seen;
     let (deleted, durable) = node.mint(delete).await.unwrap();
     assert_eq!((deleted.object.siblings().len(), durable), (1, Ok(true)));
     assert_eq!(
@@ -455,7 +459,7 @@ async fn context_with_an_unknown_own_dot_proves_a_rollback() {
     again.settle(StartupDecision::SameIncarnation);
     assert_eq!(again.replica.identity().incarnation(), incarnation);
     let mut request = again.request("k", "w");
-    request.write.supersedes = Supersedes::Covered(written.object.context().clone());
+    request.change.supersedes = Supersedes::Covered(written.object.context().clone());
     assert_eq!(again.mint(request).await.unwrap_err(), ReplicaError::Syncing, "a rolled-back partition rejects writes");
     assert_ne!(again.replica.identity().incarnation(), incarnation);
     assert_eq!(again.replica.health().unsynced().len(), 8, "all partitions are unsynced");
@@ -509,7 +513,7 @@ async fn idempotent_retry_returns_the_original_dot() {
     let node = start_replica(&disk());
     let keyed = |value: &str, fingerprint: u8| {
         let mut request = node.request("k", value);
-        request.write.request = Some((RequestId([1; 16]), Fingerprint([fingerprint; 16])));
+        request.change.request = Some((RequestId([1; 16]), Fingerprint([fingerprint; 16])));
         request
     };
     let (first, _) = node.mint(keyed("v", 1)).await.unwrap();
@@ -525,8 +529,8 @@ async fn retry_after_the_idempotency_window_is_a_new_write() {
     let node = start_replica(&disk());
     for (key, seconds, replayed) in [("within", 540, true), ("after", 660, false)] {
         let mut request = node.request(key, "v");
-        request.write.request = Some((RequestId([1; 16]), Fingerprint([1; 16])));
-        let write = request.write.clone();
+        request.change.request = Some((RequestId([1; 16]), Fingerprint([1; 16])));
+        let write = request.change.clone();
         let rules = request.rules;
         let past = Stamp::at(Wall(node.env.clock.wall().0 - seconds * 1000));
         let first = crate::protocol::causality::write(&Object::new(), write, ActorId(7), past, Stamp(0), &rules);
@@ -542,7 +546,7 @@ async fn retry_after_the_idempotency_window_is_a_new_write() {
 #[tokio::test]
 async fn limits_apply_to_client_writes_but_not_merges() {
     let node = start_replica(&disk());
-    let few = |value: &str| ClientWriteRequest { max_siblings: 2, ..node.request("k", value) };
+    let few = |value: &str| LocalWrite { max_siblings: 2, ..node.request("k", value) };
     for value in ["1", "2"] {
         assert_eq!(node.mint(few(value)).await.unwrap().1, Ok(true));
     }
@@ -550,16 +554,16 @@ async fn limits_apply_to_client_writes_but_not_merges() {
     let third = node.mint(node.request("k", "3")).await.unwrap().0;
     assert_eq!(node.merge("k", &third.object, MergeCause::Written).await, Ok(true));
     let mut all = few("all");
-    all.write.supersedes = Supersedes::Covered(third.object.context().clone());
+    all.change.supersedes = Supersedes::Covered(third.object.context().clone());
     assert_eq!(node.mint(all).await.unwrap().0.object.siblings().len(), 1, "a write that resolves is let in");
-    let small = ClientWriteRequest { max_object: 64, ..node.request("k", &"x".repeat(100)) };
+    let small = LocalWrite { max_object: 64, ..node.request("k", &"x".repeat(100)) };
     assert!(matches!(node.mint(small).await, Err(ReplicaError::ObjectTooLarge { most: 64, .. })));
 }
 
 #[tokio::test]
 async fn write_past_its_deadline_is_rejected() {
     let node = start_replica(&disk());
-    let late = ClientWriteRequest { deadline: node.env.clock.now(), ..node.request("k", "v") };
+    let late = LocalWrite { deadline: node.env.clock.now(), ..node.request("k", "v") };
     assert_eq!(node.mint(late).await.unwrap_err(), ReplicaError::TooLate);
     assert_eq!(node.object("k").await, None);
 }
@@ -706,7 +710,7 @@ async fn key_index_confirms_only_current_readable_records_without_expiry() {
     assert_eq!(read("absent", new.digest).await, Ok(DigestRead::Loaded(None)));
 
     let mut request = node.request("expiring", &value);
-    request.write.payload.expires_at = Some(node.env.clock.wall() + Duration::from_secs(3600));
+    request.change.payload.expires_at = Some(node.env.clock.wall() + Duration::from_secs(3600));
     let (expiring, _) = node.mint(request).await.unwrap();
     assert_eq!(read("expiring", expiring.digest).await, Ok(DigestRead::Loaded(Some(expiring.record))));
 

@@ -27,14 +27,14 @@ use crate::protocol::types::TraceId;
 
 /// The handler for data RPCs from peers.
 #[derive(Clone, Debug)]
-pub struct DataService {
+pub(crate) struct DataService {
     coordinator: Coordinator,
 }
 
 impl DataService {
     /// Creates a handler backed by the node's coordinator.
     #[must_use]
-    pub const fn new(coordinator: Coordinator) -> Self {
+    pub(crate) const fn new(coordinator: Coordinator) -> Self {
         Self { coordinator }
     }
 

@@ -1,7 +1,7 @@
 //! Sends the locks or releases of a transaction, and the requests for their votes, in one message per peer.
 //!
 //! A bundle has the requests that arise before the runtime next idles. The receiver serves each as if it had come alone, and
-//! replies when all are done. A lone or large request, and any to a node that knows no bundles, travels by itself.
+//! replies when all are done. A lone or large request travels by itself.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -105,8 +105,7 @@ type Lane = (StoreId, Phase, u32);
 struct Waiting<B: Bundle> {
     request: B::Part,
     timeout: Duration,
-    /// Gets `None` if the request was not served, and must be sent by itself.
-    reply: oneshot::Sender<Option<Result<Bytes, ExtensionError>>>,
+    reply: oneshot::Sender<Result<Bytes, ExtensionError>>,
 }
 
 pub(super) struct Bundler<B: Bundle> {
@@ -135,18 +134,16 @@ impl<B: Bundle<Part: Clone>> Bundler<B> {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<PartReply<B>, ExtensionError>> {
         let is_suspended = self.env.clock.now() < *self.suspended_until.lock();
-        if is_suspended || request.encoded_len() > MAX_PART_BYTES || !self.peers.may_support::<B>(peer) {
+        if is_suspended || request.encoded_len() > MAX_PART_BYTES {
             return self.peers.send(peer, &request, timeout);
         }
         let this = Arc::clone(self);
         Box::pin(async move {
             let (reply, replied) = oneshot::channel();
             let lane = (peer, phase, timeout.as_millis().max(1).ilog2());
-            this.add(lane, Waiting { request: request.clone(), timeout, reply });
+            this.add(lane, Waiting { request, timeout, reply });
             let lost = |cause: &str| ExtensionError::from(CallError::Lost(cause.to_owned()));
-            let Some(reply) = replied.await.map_err(|_| lost("its bundle has no reply for it"))? else {
-                return this.peers.send(peer, &request, timeout).await;
-            };
+            let reply = replied.await.map_err(|_| lost("its bundle has no reply for it"))?;
             Message::decode(reply?).map_err(|_| lost("its reply is unreadable"))
         })
     }
@@ -182,11 +179,10 @@ impl<B: Bundle<Part: Clone>> Bundler<B> {
         };
         match result {
             Ok(replies) if replies.len() == senders.len() => {
-                senders.into_iter().zip(replies).for_each(|(sender, reply)| drop(sender.send(Some(Ok(reply)))));
+                senders.into_iter().zip(replies).for_each(|(sender, reply)| drop(sender.send(Ok(reply))));
             }
             Ok(_) => *self.suspended_until.lock() = self.env.clock.now() + SUSPENSION,
-            Err(ExtensionError::Unsupported) => senders.into_iter().for_each(|sender| drop(sender.send(None))),
-            Err(error) => senders.into_iter().for_each(|sender| drop(sender.send(Some(Err(error.clone()))))),
+            Err(error) => senders.into_iter().for_each(|sender| drop(sender.send(Err(error.clone())))),
         }
     }
 }

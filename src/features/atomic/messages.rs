@@ -132,7 +132,6 @@ pub(crate) struct WireOperation {
     max_value: u64,
     #[prost(uint64, optional, tag = "24")]
     default_ttl_ms: Option<u64>,
-    /// Releases before 0.6.0 ignore it.
     #[prost(uint64, optional, tag = "25")]
     first_attempt_ms: Option<u64>,
 }

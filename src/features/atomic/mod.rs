@@ -41,7 +41,6 @@ use crate::dynamo::replica::Replica;
 use crate::kv::{Counted, Error};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
-use crate::platform::transport::messages::probes::SupportProbe;
 use crate::protocol::quorum::{Explain, Level, OwnersIn, Requirement};
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::retry::FirstAttempt;
@@ -131,7 +130,6 @@ impl Proposer {
             steps: Bundler::new(env, peers),
         };
         let proposer = Self { inner: Arc::new(inner) };
-        peers.register((), |(), _, _: SupportProbe| async {});
         peers.register(proposer.clone(), Self::serve_vote);
         peers.register(proposer.clone(), Self::serve_operation);
         peers.register(proposer.clone(), |this, caller, bundle: VoteBundle| {

@@ -252,9 +252,7 @@ impl Proposer {
         let nothing = OperationReply::default();
         match self.propose_forwarded(caller, message).await {
             Err(refusal) => OperationReply { refusal: Some(refusal), ..nothing },
-            Ok(Err(error)) => {
-                OperationReply { error: Some(serde_json::to_vec(&error).unwrap_or_default().into()), ..nothing }
-            }
+            Ok(Err(error)) => OperationReply { error: Some(error.to_peer_json().into()), ..nothing },
             Ok(Ok(AtomicResult { applied, counted, explain, was_contended, .. })) => OperationReply {
                 was_contended,
                 applied: Some(applied.into()),

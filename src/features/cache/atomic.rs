@@ -72,7 +72,7 @@ impl Cache {
             ApplyOperation { key: target.to_wire(), operation: operation.clone().into(), level: level.to_string() };
         match self.send_operation(owner, target, message, deadline).await {
             Ok(OperationReply { error: Some(error), .. }) => {
-                let error: Error = serde_json::from_slice(&error).unwrap_or_else(unanswered_error);
+                let error = Error::from_peer_json(&error).unwrap_or_else(unanswered_error);
                 // Such an owner refuses every node until it has stored the layout, so all choose the same next one.
                 let misses_layout = error.code == ErrorCode::NotServing && !self.peers.up().has_working_disk(owner);
                 if misses_layout && error.outcome == Outcome::NotApplied { Ok(None) } else { Err(error) }
@@ -283,7 +283,7 @@ fn unanswered_error(cause: impl std::fmt::Display) -> Error {
 }
 
 fn error_reply(error: &Error) -> OperationReply {
-    OperationReply { error: Some(serde_json::to_vec(error).unwrap_or_default().into()), ..OperationReply::default() }
+    OperationReply { error: Some(error.to_peer_json().into()), ..OperationReply::default() }
 }
 
 /// Returns a record's value. Its expiry comes from the write time, because the record's age is rounded down, and would

@@ -58,7 +58,7 @@ fn marker(awaited: AwaitedWrites) -> CacheRecord {
 /// Builds a coordinator's invalidation. `floor` is `None` if the write's outcome is unknown.
 pub(super) fn write_marker(floor: Option<&FloorToken>) -> CacheRecord {
     let floors = Vec::from_iter(floor.map(|floor| floor.0.clone()));
-    marker(AwaitedWrites { floors, has_unknown_outcome: floor.is_none(), announced: Vec::new() })
+    marker(AwaitedWrites { floors, announced: Vec::new() })
 }
 
 /// Builds a replica's invalidation.
@@ -122,7 +122,6 @@ impl Cache {
         Some(marker(AwaitedWrites {
             floors: merge(floors, floors_of(known).collect()),
             announced: merge(announced, announced_in(known).collect()),
-            has_unknown_outcome: false,
         }))
     }
 

@@ -45,8 +45,6 @@ struct Peer {
     /// Whether contact has ended while the peer may have been running. It may then have acknowledged writes that no other
     /// node knows of.
     may_hide_writes: bool,
-    /// Whether the peer's release has neither the status exchange nor announcements.
-    lacks_status: bool,
 }
 
 impl Peer {
@@ -63,14 +61,14 @@ impl Peer {
         Status {
             missed: self.missed_by_peer,
             missed_tokens: self.missed_tokens.clone(),
-            missed_seen: Some(self.missed_by_me),
+            missed_seen: self.missed_by_me,
             ..Status::default()
         }
     }
 
     /// Drops the tokens that the peer has seen, and returns the gaps that its status reports for the first time.
     fn exchange_misses(&mut self, status: &Status) -> Vec<Gap> {
-        let unseen = status.missed_seen.map_or(0, |seen| self.missed_by_peer.saturating_sub(seen));
+        let unseen = self.missed_by_peer.saturating_sub(status.missed_seen);
         self.missed_tokens.drain(..(self.missed_tokens.len() as u64).saturating_sub(unseen) as usize);
         let new = status.missed.saturating_sub(self.missed_by_me);
         self.missed_by_me += new;
@@ -239,17 +237,15 @@ impl Contacts {
         }
     }
 
-    /// Records a message from a peer. `status` is `None` if the peer's release has no status exchange.
-    pub(super) fn on_message(&self, from: StoreId, status: Option<&Status>) {
-        status.inspect(|status| self.observe_clock(status.clock));
+    /// Records a message from a peer.
+    pub(super) fn on_message(&self, from: StoreId, status: &Status) {
+        self.observe_clock(status.clock);
         let mut peers = self.lock();
         let Some(peer) = peers.get_mut(&from) else { return };
         if peer.contact_until.is_none() {
             self.record_unless(Gap::Member(from), bugs::CACHE_IGNORES_REGAINED_CONTACT);
         }
         self.extend_contact(peer);
-        peer.lacks_status = status.is_none();
-        let Some(status) = status else { return };
         peer.has_stopped |= status.has_stopped;
         self.raise_fleet_watermark(status.fleet_watermark, from);
         // The previous process may have had invalidations and counts that it never sent.
@@ -277,11 +273,6 @@ impl Contacts {
     pub(super) fn status_for(&self, store: StoreId, boot: u64, layout: u64) -> Status {
         let misses = self.lock().get(&store).map(Peer::misses).unwrap_or_default();
         Status { boot, layout, fleet_watermark: self.fleet_watermark(), clock: self.tick(), ..misses }
-    }
-
-    /// Returns `false` if a peer's release does not announce its commits.
-    pub(super) fn may_announce(&self, store: StoreId) -> bool {
-        self.lock().get(&store).is_none_or(|peer| !peer.lacks_status)
     }
 
     /// Returns whether a peer has reported that it knows every cache of this layout version, with its settings.

@@ -19,7 +19,7 @@ use super::catalog::{CacheBucket, Target};
 use super::entry::Entry;
 use super::messages::{CacheKey, CacheRecord, store_to_wire};
 use super::state::Cache;
-use crate::dynamo::peers::{Caller, ExtensionError};
+use crate::dynamo::peers::Caller;
 use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::extension::Extension;
 use crate::protocol::ring::Layout;
@@ -242,7 +242,6 @@ pub(super) async fn send(cache: &Cache, mut entries: Vec<Departing>) {
                 entries.truncate(entries.len() - offer.keys.len());
                 accepted_at = clock.now();
             }
-            Err(ExtensionError::Unsupported) => return,
             Ok(false) | Err(_) => clock.sleep(RETRY_DELAY).await,
         }
     }

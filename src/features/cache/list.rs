@@ -67,11 +67,7 @@ impl Cache {
                 return Ok((member.store, self.list_here(request).await));
             }
             match self.peers.send(member.store, request, timeout).await {
-                Ok(reply) if reply.has_range || bounds.is_plain() => Ok((member.store, reply)),
-                Ok(_) => {
-                    let detail = format!("{} runs a release without start, end and reverse; upgrade it", member.name);
-                    Err(Error::refused(ErrorCode::ReplicasFailed, detail))
-                }
+                Ok(reply) => Ok((member.store, reply)),
                 Err(error) if error.is_refused() => Ok((member.store, ListCachedReply::default())),
                 Err(error) => {
                     let detail = format!("{} did not list its cached keys: {error}", member.name);

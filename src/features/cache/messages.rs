@@ -91,7 +91,7 @@ pub(crate) struct CacheRecord {
     pub(crate) validators: Option<Box<Validators>>,
     #[prost(message, optional, boxed, tag = "11")]
     pub(crate) backing: Option<Box<BackingVersion>>,
-    /// Orders the records of a key without a backing bucket. Zero from release 0.2.0.
+    /// Orders the records of a key without a backing bucket.
     #[prost(uint64, tag = "12")]
     pub(crate) version: u64,
     /// Version of the key's latest put or delete. A load does not change it.
@@ -156,10 +156,6 @@ pub(crate) struct AwaitedWrites {
     /// Session floors of the successful writes, most recent first.
     #[prost(string, repeated, tag = "1")]
     pub(crate) floors: Vec<String>,
-    /// Whether a write timed out or was cancelled. Only release 0.2.0 reads this.
-    #[prost(bool, tag = "2")]
-    pub(crate) has_unknown_outcome: bool,
-    // Tag 3 is reserved, because release 0.2.0 uses it.
     /// Floors of the changes that replicas announced, most recent first. They may never reach a quorum.
     #[prost(string, repeated, tag = "4")]
     pub(crate) announced: Vec<String>,
@@ -182,10 +178,10 @@ pub(crate) struct Status {
     /// The key tokens of the latest of those invalidations, oldest first. The others may concern any key.
     #[prost(fixed64, repeated, tag = "5")]
     pub(crate) missed_tokens: Vec<u64>,
-    /// The receiver's `missed` as the sender last saw it, or `None` from a release that ignores `missed_tokens`.
-    #[prost(uint64, optional, tag = "6")]
-    pub(crate) missed_seen: Option<u64>,
-    /// Whether the sender has the settings of every cache in `layout`. Older releases never report that.
+    /// The receiver's `missed` as the sender last saw it. It is sent even if zero, because release 0.8.0 reads no value as "all seen".
+    #[prost(uint64, required, tag = "6")]
+    pub(crate) missed_seen: u64,
+    /// Whether the sender has the settings of every cache in `layout`.
     #[prost(bool, tag = "7")]
     pub(crate) knows_settings: bool,
     /// In a fleet, a version up to which any value may have been replaced by a write whose record is lost.
@@ -257,8 +253,8 @@ pub(crate) struct Lookup {
     #[prost(uint64, tag = "3")]
     pub(crate) wait_ms: u64,
     /// Lets the receiver learn of missed invalidations before it responds.
-    #[prost(message, optional, tag = "4")]
-    pub(crate) status: Option<Status>,
+    #[prost(message, required, tag = "4")]
+    pub(crate) status: Status,
     /// Whether the sender has no entry for the key, so that the receiver need not ask it for one.
     #[prost(bool, tag = "5")]
     pub(crate) lacks_entry: bool,
@@ -331,9 +327,6 @@ pub(crate) struct Invalidate {
     pub(crate) key: CacheKey,
     #[prost(message, optional, tag = "2")]
     pub(crate) replacement: Option<CacheRecord>,
-    /// Whether the receiver must then invalidate the other copies in its region. Only release 0.2.0 sets this.
-    #[prost(bool, tag = "3")]
-    pub(crate) relay: bool,
     /// The owners that the sender cannot reach.
     #[prost(bytes = "vec", repeated, tag = "4")]
     pub(crate) missed_by: Vec<Vec<u8>>,
@@ -376,7 +369,7 @@ pub(crate) struct ListCachedReply {
     pub(crate) keys: Vec<CachedKey>,
     #[prost(bool, tag = "2")]
     pub(crate) has_more: bool,
-    /// Whether the receiver kept to the range, which releases before 0.5.0 ignore.
+    /// Always true. Without it, release 0.8.0 takes the receiver for one that ignores ranges.
     #[prost(bool, tag = "3")]
     pub(crate) has_range: bool,
     /// Whether this request has cancelled a handoff, whose entries may have reached a member after that had replied.

@@ -145,7 +145,7 @@ impl Cache {
         let invalidations = self.table.invalidations(target);
         let requested = self.contacts.tick();
         let wait = deadline.since(self.env.clock.now());
-        let status = Some(self.status_for(owner));
+        let status = self.status_for(owner);
         let own = self.table.peek(target);
         let caller = CallerTrace::current();
         let message = Lookup {
@@ -168,16 +168,12 @@ impl Cache {
             {
                 self.table.adopt(target, marker);
             }
-            return serde_json::from_slice(error.as_bytes()).ok().map(Err);
+            return Error::from_peer_json(error.as_bytes()).ok().map(Err);
         }
         let outcome = reply.outcome();
-        let Some(mut record) = reply.record else {
+        let Some(record) = reply.record else {
             return (outcome != LookupOutcome::Unavailable).then_some(Ok(Found::new(outcome, None)));
         };
-        if record.version == 0 {
-            // Release 0.2.0 assigns no versions, but its first owner has every change before the other owners.
-            record.version = requested;
-        }
         // An invalidation can reach this node before the owner, or instead of it.
         let recency = own.map_or(Recency::Current, |own| self.compare_with_own(target, &record, &own));
         if recency == Recency::Superseded {

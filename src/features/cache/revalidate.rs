@@ -10,7 +10,6 @@ use super::handoff::Handoff;
 use super::messages::{CacheRecord, Probe, ProbeReply, Watermark, store_to_wire};
 use super::state::Cache;
 use super::write::NO_REQUEST;
-use crate::dynamo::peers::ExtensionError;
 use crate::platform::env::bugs;
 use crate::protocol::types::{Mono, StoreId};
 
@@ -46,10 +45,7 @@ impl Cache {
             let reply = if node == self.me {
                 self.probe_here(target, values_after)
             } else {
-                match self.peers.send(node, &Probe { key: target.to_wire(), values_after }, timeout).await {
-                    Err(ExtensionError::Unsupported) => ProbeReply::default(),
-                    reply => reply.ok()?,
-                }
+                self.peers.send(node, &Probe { key: target.to_wire(), values_after }, timeout).await.ok()?
             };
             Some((node, is_local, reply))
         };

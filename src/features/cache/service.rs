@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::sync::mpsc;
 
 use super::announce::{Announcer, MAX_ANNOUNCEMENTS};
@@ -16,11 +15,10 @@ use super::messages::{
 };
 use super::state::{Cache, PEER_TIMEOUT};
 use super::table::ChangeFrom;
-use crate::dynamo::peers::{Caller, ExtensionError};
+use crate::dynamo::peers::Caller;
 use crate::dynamo::replica::Replica;
-use crate::kv::{Error, ErrorCode};
+use crate::kv::ErrorCode;
 use crate::platform::request::{CallerTrace, RequestContext};
-use crate::protocol::ring::Layout;
 use crate::protocol::types::{Bucket, Key, StoreId, TraceId};
 
 impl Cache {
@@ -43,21 +41,6 @@ impl Cache {
         self.env.tasks.spawn(Arc::clone(self).run_status_exchanges());
     }
 
-    /// Fails if a live member predates cache buckets, and would therefore treat one as a store.
-    pub(crate) async fn check_members(&self, layout: &Layout) -> Result<(), Error> {
-        let members: Vec<_> =
-            layout.members().iter().filter(|member| member.store != self.me && self.is_up(member.store)).collect();
-        let pings: Vec<_> =
-            members.iter().map(|member| self.peers.send(member.store, &Ping {}, PEER_TIMEOUT)).collect();
-        match join_all(pings).await.iter().position(|reply| *reply == Err(ExtensionError::Unsupported)) {
-            Some(old) => {
-                let detail = format!("{} does not support cache buckets; upgrade every node first", members[old].name);
-                Err(Error::refused(ErrorCode::NotYet, detail))
-            }
-            None => Ok(()),
-        }
-    }
-
     fn target(&self, key: &CacheKey) -> Option<Target> {
         Some(Target::new(&self.bucket(&Bucket::new(&key.bucket).ok()?)?, &Key::new(key.key.clone()).ok()?))
     }
@@ -68,7 +51,7 @@ impl Cache {
     }
 
     async fn handle_status(self: Arc<Self>, caller: Caller, status: Status) -> Status {
-        self.contacts.on_message(caller.hello.store, Some(&status));
+        self.contacts.on_message(caller.hello.store, &status);
         self.status_for(caller.hello.store)
     }
 
@@ -78,7 +61,7 @@ impl Cache {
     }
 
     async fn handle_lookup(self: Arc<Self>, caller: Caller, message: Lookup) -> LookupReply {
-        self.contacts.on_message(caller.hello.store, message.status.as_ref());
+        self.contacts.on_message(caller.hello.store, &message.status);
         let Some(target) = self.shared_target(&message.key) else { return LookupReply::default() };
         let deadline = self.env.clock.now() + Duration::from_millis(message.wait_ms);
         let lacking = message.lacks_entry.then_some(caller.hello.store);
@@ -100,7 +83,7 @@ impl Cache {
             },
             Err(error) if error.code == ErrorCode::NotServing => LookupReply::default(),
             Err(error) => LookupReply {
-                error: serde_json::to_string(&error).ok(),
+                error: Some(error.to_peer_json()),
                 record: self
                     .table
                     .peek(&target)
@@ -129,18 +112,6 @@ impl Cache {
         if !is_same_bucket {
             change = change.to_marker();
             change.backing = None;
-        }
-        if change.version == 0 && target.bucket.backing().is_none() {
-            // Release 0.2.0 assigns no versions.
-            change.version = self.contacts.tick();
-            change.written = change.version;
-        }
-        if message.relay {
-            let mut delivery = self.deliver(&target, &change, self.local_owners(&target), PEER_TIMEOUT);
-            let deadline = self.env.clock.now() + caller.budget / 2;
-            // Cannot fail, because no owner is required.
-            let _ = self.confirm(&target, &mut delivery, &Required::default(), deadline, deadline).await;
-            return u32::try_from(delivery.confirmed.len()).unwrap_or(u32::MAX);
         }
         let is_local = match target.bucket.layout().region_of(caller.hello.store) {
             Some(region) => region == target.bucket.region,

@@ -183,10 +183,6 @@ impl Cache {
         }
     }
 
-    pub(super) fn is_up(&self, store: StoreId) -> bool {
-        store == self.me || self.peers.up().is_up(store)
-    }
-
     pub(super) fn local_owners<'a>(&'a self, target: &'a Target) -> impl Iterator<Item = StoreId> + 'a {
         target.bucket.owners(&target.bucket.region, target.partition)
     }

@@ -9,7 +9,6 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::catalog::CacheBucket;
 use super::messages::Status;
 use super::state::Cache;
-use crate::dynamo::peers::ExtensionError;
 use crate::protocol::types::{Mono, StoreId};
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(250);
@@ -64,8 +63,7 @@ impl Cache {
     pub(super) async fn exchange_status(&self, store: StoreId) {
         let reply = self.peers.send(store, &self.status_for(store), STATUS_TIMEOUT).await;
         match &reply {
-            Ok(status) => self.contacts.on_message(store, Some(status)),
-            Err(ExtensionError::Unsupported) => self.contacts.on_message(store, None),
+            Ok(status) => self.contacts.on_message(store, status),
             Err(error) => self.contacts.on_failure(store, error),
         }
     }

@@ -73,7 +73,7 @@ impl Suspicion {
                 }
             }
         }
-        announcers.iter().all(|replica| self.contacts.may_announce(*replica)).then_some(announcers)
+        Some(announcers)
     }
 }
 

@@ -143,7 +143,7 @@ mod tests {
         assert_eq!(wait(10, growth(1, "ab", 30)), (true, 20));
         assert_eq!(wait(10, growth(1, "", 30)), (true, 20), "a rollback");
         assert_eq!(wait(10, growth(2, "y", 30)), (true, 20), "a restart");
-        assert_eq!(wait(10, None), (true, 20), "an older member");
+        assert_eq!(wait(10, None), (true, 20), "a member that lists no entries");
         assert_eq!(wait(5, growth(1, "y", 30)), (true, 5), "a gap");
     }
 }

@@ -8,7 +8,6 @@ use futures_util::future::join_all;
 
 use super::Broker;
 use super::messages::{CheckOutbox, Deliver, OutboxState, Receivers, WireMessage};
-use crate::dynamo::peers::ExtensionError;
 use crate::kv::notifications::Published;
 use crate::platform::env::Bug;
 use crate::protocol::types::{Mono, StoreId};
@@ -83,9 +82,6 @@ impl Broker {
 
     /// Returns the member's new lease, or `None` if it is not connected.
     async fn check(&self, member: StoreId, lease: Option<Lease>) -> Option<Lease> {
-        if !self.peers.may_support::<CheckOutbox>(member) {
-            return None;
-        }
         let sent = self.env.clock.now();
         let reply = self.peers.send(member, &CheckOutbox {}, CHECK_TIMEOUT).await;
         let now = self.env.clock.now();
@@ -95,7 +91,6 @@ impl Broker {
                 let next = Lease { boot: Some(outbox.boot), until: sent + Duration::from_micros(outbox.lease_us) };
                 (lease.and_then(|lease| lease.boot).is_some_and(|boot| boot != outbox.boot), Some(next))
             }
-            Err(ExtensionError::Unsupported) => return None,
             Err(error) if error.is_refused() || lease.is_none_or(|lease| now > lease.until + SILENCE) => (true, None),
             Err(_) => return lease,
         };

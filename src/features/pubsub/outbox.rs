@@ -146,12 +146,7 @@ impl Broker {
             let (messages, confirms): (_, Vec<_>) =
                 queued.into_iter().map(|queued| (queued.message, queued.confirm)).unzip();
             let request = Deliver { batch, outbox: self.outbox_state(member), messages };
-            let counts = match self.peers.send(member, &request, DELIVERY_TIMEOUT).await {
-                Ok(reply) => Ok(reply.counts),
-                // An older release has no subscribers.
-                Err(ExtensionError::Unsupported) => Ok(Vec::new()),
-                Err(error) => Err(error),
-            };
+            let counts = self.peers.send(member, &request, DELIVERY_TIMEOUT).await.map(|reply| reply.counts);
             self.with_outbox(member, |outbox, now| match counts {
                 Ok(_) if self.is_healthy(member) => {
                     outbox.lagging_since = outbox.queue.front().map(|queued| queued.at).or(Some(now))

@@ -39,7 +39,6 @@ use crate::kv::atomic::{Body, Output};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{BoxFuture, Env};
 use crate::platform::metrics::Metrics;
-use crate::platform::transport::messages::probes::TransactionProbe;
 use crate::protocol::pacing::Backoff;
 use crate::protocol::types::lock::Age;
 use crate::protocol::types::{Bucket, Mono};
@@ -90,7 +89,6 @@ impl Transactor {
             load_limits: LoadLimits::default(),
             memory: LoadMemory::new(max_loaded_bytes),
         });
-        peers.register((), |(), _, _: TransactionProbe| async {});
         recovery::start(&this);
         this
     }

@@ -140,9 +140,7 @@ impl Usage {
         let peers = &self.node.peers;
         let up = self.node.peers.up();
         let mut members = peers.members();
-        members.retain(|member| {
-            *member != peers.hello().store && up.is_up(*member) && peers.may_support::<Status>(*member)
-        });
+        members.retain(|member| *member != peers.hello().store && up.is_up(*member));
         let sends = join_all(members.into_iter().map(|member| peers.send(member, status, DEMAND_LIFETIME)));
         self.node.env.tasks.spawn(async move { drop(sends.await) });
     }

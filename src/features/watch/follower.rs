@@ -28,7 +28,7 @@ enum LinkState {
     Starting,
     Following,
     Unreachable,
-    /// The member serves requests but reports no changes, because it is of an older release or at a limit.
+    /// The member serves requests but reports no changes, because it is starting or at a limit.
     Silent,
 }
 
@@ -102,10 +102,10 @@ impl Link {
 
     async fn send(&self, request: &PollKeys) -> (LinkState, ChangedKeys) {
         let Watches { peers, me, .. } = &*self.watches;
-        let reply = match self.member {
-            member if member == *me => Ok(self.watches.serve(member, request).await),
-            member if peers.may_support::<PollKeys>(member) => peers.send(member, request, PEER_TIMEOUT).await,
-            _ => Err(ExtensionError::Unsupported),
+        let reply = if self.member == *me {
+            Ok(self.watches.serve(*me, request).await)
+        } else {
+            peers.send(self.member, request, PEER_TIMEOUT).await
         };
         match reply {
             Ok(reply) if reply.position.is_some() => (LinkState::Following, reply),

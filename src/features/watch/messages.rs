@@ -17,7 +17,7 @@ pub(crate) struct PollKeys {
     /// Whether to read the log of all members' changes, for a client, instead of that of the receiver's own.
     #[prost(bool, tag = "4")]
     pub(crate) merged: bool,
-    /// The keys that the sender wants, or `None` for all. Release 0.4.0 ignores this and reports all.
+    /// The keys that the sender wants, or `None` for all.
     #[prost(message, optional, tag = "5")]
     pub(crate) filter: Option<KeyFilter>,
     /// Whether the receiver may delay its reply to collect a batch.

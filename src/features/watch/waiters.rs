@@ -180,10 +180,8 @@ impl AwaitedKeys {
             {
                 is_outgrown.await;
                 let message = EndPoll { bucket: request.bucket.clone(), poll: filter.poll };
-                if peers.may_support::<EndPoll>(member) {
-                    // If this is lost, the poll ends after its wait.
-                    let _ = peers.send(member, &message, PEER_TIMEOUT).await;
-                }
+                // If this is lost, the poll ends after its wait.
+                let _ = peers.send(member, &message, PEER_TIMEOUT).await;
             }
             std::future::pending().await
         };

@@ -25,7 +25,7 @@ use crate::protocol::ring::buckets::BUCKETS_MAX;
 use crate::protocol::types::{Bucket, NodeId, Stamp};
 
 /// Maximum encoded size of one bucket's settings, in bytes.
-pub const VALUES_MAX: usize = 1024;
+pub(crate) const VALUES_MAX: usize = 1024;
 
 /// A bucket's overrides of the cluster defaults. `None` means the default applies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -72,18 +72,18 @@ struct Encoded {
 }
 
 /// Names of the policies for writes without a context.
-pub const BLIND_WRITES: [(&str, BlindWrites); 3] =
+pub(crate) const BLIND_WRITES: [(&str, BlindWrites); 3] =
     [("sibling", BlindWrites::Sibling), ("reject", BlindWrites::Reject), ("overwrite", BlindWrites::Overwrite)];
 
 /// Returns the name of a blind-write policy.
 #[must_use]
-pub fn blind_writes_name(blind: BlindWrites) -> &'static str {
+pub(crate) fn blind_writes_name(blind: BlindWrites) -> &'static str {
     BLIND_WRITES.into_iter().find(|(_, candidate)| *candidate == blind).map_or("sibling", |(word, _)| word)
 }
 
 /// Parses the name of a blind-write policy.
 #[must_use]
-pub fn parse_blind_writes(text: &str) -> Option<BlindWrites> {
+pub(crate) fn parse_blind_writes(text: &str) -> Option<BlindWrites> {
     BLIND_WRITES.into_iter().find(|(word, _)| *word == text).map(|(_, blind)| blind)
 }
 
@@ -91,7 +91,7 @@ impl BucketValues {
     /// Returns the default levels (`r`, `w`) that need more than `replicas` replicas. Requests relying on them would be
     /// rejected.
     #[must_use]
-    pub fn unsatisfiable_levels(&self, replicas: usize) -> Vec<(&'static str, Level)> {
+    pub(crate) fn unsatisfiable_levels(&self, replicas: usize) -> Vec<(&'static str, Level)> {
         let own = [("r", self.r), ("w", self.w)].into_iter().filter_map(|(name, level)| Some((name, level?)));
         own.filter(|(_, level)| level.number().is_some_and(|count| count > replicas)).collect()
     }
@@ -129,7 +129,7 @@ impl BucketValues {
 
 /// One version of a bucket's gossiped settings. The greater version wins a merge.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct GossipedSettings {
+pub(crate) struct GossipedSettings {
     /// The bucket's ID in the layout, which distinguishes it from a deleted bucket of the same name.
     id: u64,
     stamp: Stamp,
@@ -140,7 +140,7 @@ pub struct GossipedSettings {
 impl GossipedSettings {
     /// Creates a version written by `author` at `stamp`.
     #[must_use]
-    pub fn new(id: u64, stamp: Stamp, author: NodeId, values: &BucketValues) -> Self {
+    pub(crate) fn new(id: u64, stamp: Stamp, author: NodeId, values: &BucketValues) -> Self {
         Self { id, stamp, author, encoded: values.encode() }
     }
 
@@ -188,25 +188,25 @@ impl GossipedSettings {
 
     /// Returns the bucket's ID in the layout.
     #[must_use]
-    pub const fn id(&self) -> u64 {
+    pub(crate) const fn id(&self) -> u64 {
         self.id
     }
 
     /// Returns the timestamp of this version.
     #[must_use]
-    pub const fn stamp(&self) -> Stamp {
+    pub(crate) const fn stamp(&self) -> Stamp {
         self.stamp
     }
 
     /// Decodes the setting values.
     #[must_use]
-    pub fn values(&self) -> BucketValues {
+    pub(crate) fn values(&self) -> BucketValues {
         BucketValues::decode(&self.encoded)
     }
 
     /// Encodes for disk and network: id (u64) | stamp (u64) | author (16 bytes) | values.
     #[must_use]
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(32 + self.encoded.len());
         out.put_u64(self.id);
         out.put_u64(self.stamp.0);
@@ -217,7 +217,7 @@ impl GossipedSettings {
 
     /// Decodes the output of [`Self::encode`]. Returns `None` if it is malformed or too long.
     #[must_use]
-    pub fn decode(bytes: &Bytes) -> Option<Self> {
+    pub(crate) fn decode(bytes: &Bytes) -> Option<Self> {
         let number = |index: usize| Some(u64::from_be_bytes(bytes.get(index..index + 8)?.try_into().ok()?));
         let author = NodeId::from_slice(bytes.get(16..32)?)?;
         let encoded = bytes.slice(32..);
@@ -228,36 +228,36 @@ impl GossipedSettings {
 
 /// The gossiped settings of all buckets known to this node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct SettingsTable(BTreeMap<Bucket, (GossipedSettings, BucketValues)>);
+pub(crate) struct SettingsTable(BTreeMap<Bucket, (GossipedSettings, BucketValues)>);
 
 impl SettingsTable {
     /// Returns the entry for a bucket name, regardless of bucket ID.
     #[must_use]
-    pub fn get(&self, bucket: &Bucket) -> Option<&GossipedSettings> {
+    pub(crate) fn get(&self, bucket: &Bucket) -> Option<&GossipedSettings> {
         self.0.get(bucket).map(|(settings, _)| settings)
     }
 
     /// Returns the overrides of the bucket with this name and ID.
     #[must_use]
-    pub fn values(&self, bucket: &Bucket, id: u64) -> BucketValues {
+    pub(crate) fn values(&self, bucket: &Bucket, id: u64) -> BucketValues {
         let known = self.0.get(bucket).filter(|(settings, _)| settings.id == id);
         known.map_or_else(BucketValues::default, |(_, values)| *values)
     }
 
     /// Returns whether the table is empty, in which case callers can skip lookups.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Iterates over the entries in name order.
-    pub fn iter(&self) -> impl Iterator<Item = (&Bucket, &GossipedSettings)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Bucket, &GossipedSettings)> {
         self.0.iter().map(|(bucket, (settings, _))| (bucket, settings))
     }
 
     /// Stores `settings` if they are newer than the current entry, and returns whether they were stored. New names are
     /// ignored when the table is full.
-    pub fn merge(&mut self, bucket: &Bucket, settings: &GossipedSettings) -> bool {
+    pub(crate) fn merge(&mut self, bucket: &Bucket, settings: &GossipedSettings) -> bool {
         let has_capacity = self.0.len() < BUCKETS_MAX || self.0.contains_key(bucket);
         let joined = self.get(bucket).map_or_else(|| settings.clone(), |known| known.join(settings));
         let news = has_capacity && self.get(bucket) != Some(&joined);
@@ -270,7 +270,7 @@ impl SettingsTable {
 
     /// Removes the entries of buckets deleted as of `layout` and returns their names. Keeps buckets created by a later
     /// layout.
-    pub fn prune(&mut self, layout: &Layout) -> Vec<Bucket> {
+    pub(crate) fn prune(&mut self, layout: &Layout) -> Vec<Bucket> {
         let past = |bucket: &Bucket, settings: &GossipedSettings| {
             settings.id <= layout.version() && layout.settings(bucket).gossip_id() != settings.id
         };
@@ -281,7 +281,7 @@ impl SettingsTable {
 
     /// Hashes the table, so that nodes can compare their copies.
     #[must_use]
-    pub fn hash(&self) -> [u8; 16] {
+    pub(crate) fn hash(&self) -> [u8; 16] {
         let mut hasher = blake3::Hasher::new();
         for (bucket, settings) in self.iter() {
             let encoded = settings.encode();

@@ -174,7 +174,7 @@ pub struct BucketDetails {
     /// The character up to which keys must agree to share a partition. Absent if the bucket has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group_by: Option<String>,
-    /// The replicas that the settings amount to. Absent if the node runs release 0.4.0 or older.
+    /// The replicas that the settings amount to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placement: Option<Placement>,
     /// The bucket's limits and protection.
@@ -219,7 +219,7 @@ impl BucketDetails {
 }
 
 /// Fields of [`BucketView`] that are informational and cannot be set.
-pub const READ_ONLY_FIELDS: [&str; 7] =
+pub(crate) const READ_ONLY_FIELDS: [&str; 7] =
     ["bucket", "configured", "defaults", "generation", "layout", "waits_for", "etag"];
 
 /// All configured buckets.
@@ -376,7 +376,11 @@ fn one_of<T: Copy>(name: &str, text: &str, words: &[(&str, T)]) -> Result<T, Err
 impl BucketSpec {
     /// Returns the settings that are stored in the layout, given the bucket's current settings `now` and the cluster's
     /// `default`.
-    pub fn layout_settings(&self, now: &BucketSettings, default: &BucketSettings) -> Result<BucketLayoutSpec, Error> {
+    pub(crate) fn layout_settings(
+        &self,
+        now: &BucketSettings,
+        default: &BucketSettings,
+    ) -> Result<BucketLayoutSpec, Error> {
         let replicas = |name: &str, n: u32| {
             u8::try_from(n)
                 .map_err(|_| Error::bad_parameter(format!("{name} is too large for a replica count, got {n}")))
@@ -452,17 +456,6 @@ impl BucketSpec {
         Ok(delimiter)
     }
 
-    /// Returns a setting that this request would add to the bucket and that releases before 0.3.0 lack.
-    pub(crate) fn newer_setting(&self, now: &BucketSettings) -> Result<Option<String>, Error> {
-        if let Some(mode) = self.kind(now)?.special_mode()
-            && !now.is_configured()
-        {
-            return Ok(Some(format!("mode={mode}")));
-        }
-        let adds_feed = self.changes == Some(true) && now.feed().is_none();
-        Ok(adds_feed.then(|| "changes=true".to_owned()))
-    }
-
     /// Validates and returns the gossiped settings, for a bucket with `replicas` replicas in total.
     pub fn values(&self, defaults: &BucketRules, replicas: usize) -> Result<BucketValues, Error> {
         let level = |name: &str, level_value: &Option<LevelValue>| {
@@ -505,7 +498,7 @@ impl BucketView {
 
     /// Combines a bucket's layout settings, its gossiped overrides and the cluster defaults.
     #[must_use]
-    pub fn new(bucket: &Bucket, chained: &BucketSettings, own: &BucketValues, defaults: &BucketRules) -> Self {
+    pub(crate) fn new(bucket: &Bucket, chained: &BucketSettings, own: &BucketValues, defaults: &BucketRules) -> Self {
         let rules = defaults.with(own);
         let unset = [
             ("r", own.r.is_none()),

@@ -13,8 +13,8 @@ pub struct DegradedMember {
     pub cause: String,
 }
 
-// Adds the degraded members to a view whose struct cannot gain fields. This is no doc comment, so that the schema keeps
-// the view's description.
+// The body of the status, the members and an object's owners: a view, and what the HTTP server adds to it from other
+// sources. This is no doc comment, so that the schema keeps the view's description.
 #[cfg(feature = "http")]
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "{T}")]

@@ -34,7 +34,7 @@ pub trait FaultAdmin: Send + Sync {
 
 /// Returns the error for a node that has fault injection disabled.
 #[must_use]
-pub fn no_faults() -> Error {
+pub(crate) fn no_faults() -> Error {
     Error::refused(ErrorCode::NotKnown, "fault injection is disabled; restart the node with --enable-faults")
 }
 

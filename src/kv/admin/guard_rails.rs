@@ -73,22 +73,12 @@ impl GossipedGuardRails {
 }
 
 impl GuardRails {
-    /// Applies a request. It keeps what the request omits, because a client of an older release omits all three.
+    /// Applies a request. It keeps what the request omits, so that a change of other settings drops no limit.
     pub(crate) fn with(self, spec: &BucketSpec) -> Self {
         Self {
             max_rate: spec.max_rate.or(self.max_rate).filter(|limit| *limit > 0),
             max_bytes: spec.max_bytes.or(self.max_bytes).filter(|limit| *limit > 0),
             protected: spec.protected.unwrap_or(self.protected),
         }
-    }
-
-    /// Returns a setting that is set here and not in `before`.
-    pub(crate) fn added_to(&self, before: &Self) -> Option<&'static str> {
-        let added = [
-            ("max_rate", self.max_rate.is_some() && before.max_rate.is_none()),
-            ("max_bytes", self.max_bytes.is_some() && before.max_bytes.is_none()),
-            ("protected=true", self.protected && !before.protected),
-        ];
-        added.into_iter().find_map(|(setting, is_added)| is_added.then_some(setting))
     }
 }

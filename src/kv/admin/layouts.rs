@@ -9,8 +9,6 @@ use super::{RepairView, SnapshotView};
 use crate::kv::Error;
 use crate::platform::env::BoxFuture;
 
-pub use crate::kv::compat::admin_layouts_aliases::*;
-
 /// Operations that change cluster membership and data placement.
 ///
 /// A plan is cached briefly on the node that created it and must be committed on that node.

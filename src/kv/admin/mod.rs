@@ -17,7 +17,7 @@ mod hints;
 pub mod layouts;
 mod nodes;
 mod placement;
-pub mod plans;
+pub(crate) mod plans;
 pub mod progress;
 mod regions;
 mod repairs;
@@ -30,36 +30,37 @@ mod tombstones;
 mod workers;
 
 pub use crate::kv::usage::BucketStatistics;
-pub use bucket_settings::{
-    BLIND_WRITES, BucketValues, GossipedSettings, SettingsTable, VALUES_MAX, blind_writes_name, parse_blind_writes,
+pub(crate) use bucket_settings::{
+    BLIND_WRITES, BucketValues, GossipedSettings, SettingsTable, blind_writes_name, parse_blind_writes,
 };
-pub(crate) use buckets::LARGEST_MERGED_OBJECT;
 pub use buckets::{
-    BucketAdmin, BucketDetails, BucketList, BucketRules, BucketSpec, BucketView, Buckets, LARGEST_OBJECT, LevelValue,
-    Precondition, PurgeOptions, READ_ONLY_FIELDS,
+    BucketAdmin, BucketDetails, BucketList, BucketSpec, BucketView, Buckets, LARGEST_OBJECT, Precondition, PurgeOptions,
 };
+pub(crate) use buckets::{BucketRules, LARGEST_MERGED_OBJECT, LevelValue};
 pub use cache_settings::CacheView;
 pub(crate) use cache_settings::{CacheSettings, DEFAULT_CACHE_TTL};
 pub use clock::{ClockConfirmation, ConfirmedClock};
-pub use degraded::DegradedMember;
+pub(crate) use degraded::DegradedMember;
 #[cfg(feature = "http")]
 pub(crate) use degraded::WithDegraded;
 pub use drain::{DrainAdmin, DrainView};
-pub use faults::{DiskFault, DiskFaultView, FaultAdmin, FaultKind, FaultRequest, FaultView, FaultsView, no_faults};
+pub(crate) use faults::no_faults;
+pub use faults::{DiskFault, DiskFaultView, FaultAdmin, FaultKind, FaultRequest, FaultView, FaultsView};
 pub use guard_rails::GuardRails;
 pub use hints::{HintAdmin, HintTarget, HintsLeft, HintsView, HintsWaited};
 pub use layouts::LayoutAdmin;
-pub use nodes::{LatencyBucket, NodeEntry, NodeReport, NodesView, RequestCounts};
+pub(crate) use nodes::{LatencyBucket, NodeEntry, NodeReport, NodesView, RequestCounts};
 pub use placement::{Overlap, Placement};
 pub use regions::{Reachability, RegionView, RegionsView};
-pub use repairs::{REPAIR_ID, RepairAdmin, RepairBegun, RepairRequest, RepairView, unknown_repair};
-pub use replicas::{CopyState, ReplicaCopy, ReplicasView, SiblingPreview};
+pub(crate) use repairs::{REPAIR_ID, unknown_repair};
+pub use repairs::{RepairAdmin, RepairBegun, RepairRequest, RepairView};
+pub(crate) use replicas::{CopyState, ReplicaCopy, ReplicasView, SiblingPreview};
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) use routing::{DEGRADED_HEADER, MEMBER_HEADER, STALLING_HEADER};
-pub use routing::{MemberIdentity, RoutingMember, RoutingSource, RoutingTable};
+pub(crate) use routing::{MemberIdentity, RoutingMember, RoutingSource, RoutingTable};
+pub(crate) use snapshots::{SNAPSHOT_ID, unknown_snapshot};
 pub use snapshots::{
-    SNAPSHOT_ID, SnapshotAdmin, SnapshotBegun, SnapshotMember, SnapshotRequest, SnapshotView, SnapshotsView,
-    UnreachableMember, unknown_snapshot,
+    SnapshotAdmin, SnapshotBegun, SnapshotMember, SnapshotRequest, SnapshotView, SnapshotsView, UnreachableMember,
 };
 pub use staleness::{StalenessCounts, StalenessView};
 pub use status::{
@@ -67,4 +68,5 @@ pub use status::{
     RingView, Status,
 };
 pub use tombstones::{GcBlocker, TombstoneAdmin, TombstonesView};
-pub use workers::{ScrubView, WorkerAdmin, WorkerCommand, WorkerView, WorkersView, unknown_worker};
+pub(crate) use workers::unknown_worker;
+pub use workers::{ScrubView, WorkerAdmin, WorkerCommand, WorkerView, WorkersView};

@@ -21,7 +21,7 @@ pub struct NodeEntry {
     pub name: String,
     /// Software version, as last gossiped.
     pub version: Option<String>,
-    /// The member's report. Absent if the member is down, did not respond in time or runs a release before 0.3.
+    /// The member's report. Absent if the member is down or did not respond in time.
     pub report: Option<NodeReport>,
 }
 

@@ -21,8 +21,6 @@ use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::escape;
 use crate::protocol::types::{Mono, StoreId};
 
-pub use crate::kv::compat::admin_plans_aliases::*;
-
 impl From<PlanRequest> for Changes {
     fn from(request: PlanRequest) -> Self {
         let PlanRequest { add, leave, remove, replace, weights, labels, abort, rebalance } = request;
@@ -48,16 +46,16 @@ impl From<CommitRequest> for Consent {
 
 /// A node's uncommitted layout plans, oldest first.
 #[derive(Debug, Default)]
-pub struct PlanCache(VecDeque<(Mono, Plan)>);
+pub(crate) struct PlanCache(VecDeque<(Mono, Plan)>);
 
 impl PlanCache {
     /// Maximum number of cached plans. The oldest is evicted first.
-    pub const CAPACITY: usize = 16;
+    pub(crate) const CAPACITY: usize = 16;
     /// Time after which a plan expires.
-    pub const AGE: Duration = Duration::from_secs(600);
+    pub(crate) const AGE: Duration = Duration::from_secs(600);
 
     /// Caches a plan, evicting expired and excess ones.
-    pub fn keep(&mut self, now: Mono, plan: Plan) {
+    pub(crate) fn keep(&mut self, now: Mono, plan: Plan) {
         self.0.retain(|(made, kept)| now.since(*made) < Self::AGE && kept.next != plan.next);
         self.0.push_back((now, plan));
         while self.0.len() > Self::CAPACITY {
@@ -66,7 +64,7 @@ impl PlanCache {
     }
 
     /// Returns the unexpired plan with this ID.
-    pub fn get(&self, now: Mono, id: &str) -> Result<&Plan, Error> {
+    pub(crate) fn get(&self, now: Mono, id: &str) -> Result<&Plan, Error> {
         let kept = |(made, plan): &&(Mono, Plan)| now.since(*made) < Self::AGE && plan_id(&plan.next) == id;
         self.0.iter().find(kept).map(|(_, plan)| plan).ok_or_else(|| {
             let detail = format!(
@@ -81,19 +79,19 @@ impl PlanCache {
 
 /// Returns a plan's ID: a prefix of its layout's hash.
 #[must_use]
-pub fn plan_id(next: &Layout) -> String {
+pub(crate) fn plan_id(next: &Layout) -> String {
     hash_prefix(&next.hash())
 }
 
 /// Returns the ID of the operation that applies `layout`. It is the same on every node.
 #[must_use]
-pub fn operation_id(layout: &Layout) -> String {
+pub(crate) fn operation_id(layout: &Layout) -> String {
     format!("layout-{}-{}", layout.version(), hash_prefix(&layout.hash()))
 }
 
 /// Parses an [`operation_id`] into the layout version and hash prefix.
 #[must_use]
-pub fn parse_operation(id: &str) -> Option<(u64, &str)> {
+pub(crate) fn parse_operation(id: &str) -> Option<(u64, &str)> {
     let (version, hash) = id.strip_prefix("layout-")?.split_once('-')?;
     let plain = hash.len() == HASH_PREFIX_LEN && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
     if plain { Some((version.parse().ok()?, hash)) } else { None }
@@ -110,7 +108,7 @@ fn hash_prefix(hash: &LayoutHash) -> String {
 
 /// Builds the response for a newly committed layout.
 #[must_use]
-pub fn change_started(layout: &Layout) -> LayoutChangeStarted {
+pub(crate) fn change_started(layout: &Layout) -> LayoutChangeStarted {
     LayoutChangeStarted {
         id: operation_id(layout),
         version: layout.version(),
@@ -121,7 +119,7 @@ pub fn change_started(layout: &Layout) -> LayoutChangeStarted {
 
 /// Converts a plan to its API representation.
 #[must_use]
-pub fn plan_view(plan: &Plan) -> PlanView {
+pub(crate) fn plan_view(plan: &Plan) -> PlanView {
     let count = |n: usize| n as u64;
     let report = &plan.report;
     let names: BTreeMap<StoreId, &str> =
@@ -188,7 +186,7 @@ fn commit_command(plan: &Plan) -> String {
 
 /// Quotes a shell argument if necessary.
 #[must_use]
-pub fn quoted(word: &str) -> String {
+pub(crate) fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "_-./:@%+=,".contains(c);
     if !word.is_empty() && word.chars().all(plain) {
         word.to_owned()
@@ -224,7 +222,7 @@ fn kind_name(kind: SuccessorKind) -> &'static str {
 
 /// Returns the API name of a pending layout step.
 #[must_use]
-pub fn awaited_name(awaited: PendingStep) -> &'static str {
+pub(crate) fn awaited_name(awaited: PendingStep) -> &'static str {
     match awaited {
         PendingStep::Ack => "ack",
         PendingStep::Synced => "synced",
@@ -236,7 +234,7 @@ fn describe_member_change(change: &MemberTransition) -> String {
     match change {
         MemberTransition::Joins => "joins".into(),
         MemberTransition::Replaces(old) => format!("replaces {old}"),
-        // Released CLIs match on "leaves" and "has left" to detect that a node has left the cluster.
+        // The CLI of 0.8.0 matches on "leaves" and "has left" to detect that a node has left the cluster.
         MemberTransition::Leaves => "leaves".into(),
         MemberTransition::Stays => "no longer leaves".into(),
         MemberTransition::LeftOut => "has left".into(),
@@ -263,7 +261,7 @@ fn label(text: &str) -> &str {
 
 /// Summarises a layout. `before` is its parent, if this node still has it.
 #[must_use]
-pub fn summary(before: Option<&Layout>, layout: &Layout, since: Option<String>) -> LayoutSummary {
+pub(crate) fn summary(before: Option<&Layout>, layout: &Layout, since: Option<String>) -> LayoutSummary {
     let changes = before.map_or_else(Vec::new, |before| {
         let members = operations::member_changes(before, layout);
         let members = members.iter().map(|(name, change)| format!("{name} {}", describe_member_change(change)));
@@ -290,7 +288,7 @@ pub fn summary(before: Option<&Layout>, layout: &Layout, since: Option<String>) 
 
 /// Checks that a plan can be committed: its version matches the request, it is based on the newest layout, and the
 /// request accepts its current risks.
-pub fn committable(
+pub(crate) fn committable(
     view: ChainView<'_>,
     facts: &PlanInputs<'_>,
     plan: &Plan,
@@ -317,7 +315,7 @@ pub fn committable(
 
 /// Returns the error for a plan that is no longer based on the newest layout, `winner`.
 #[must_use]
-pub fn conflict(winner: &Layout, mine: &Layout) -> Error {
+pub(crate) fn conflict(winner: &Layout, mine: &Layout) -> Error {
     let version = winner.version();
     let hash = winner.hash();
     let what = if version == mine.version() {
@@ -331,7 +329,7 @@ pub fn conflict(winner: &Layout, mine: &Layout) -> Error {
 
 /// Converts a planner rejection to an API error.
 #[must_use]
-pub fn refused(reason: &PlanError) -> Error {
+pub(crate) fn refused(reason: &PlanError) -> Error {
     let code = match reason {
         PlanError::NotNow(SuccessorError::Chain(_)) => ErrorCode::LayoutConflict,
         PlanError::Unknown { .. }
@@ -353,7 +351,7 @@ pub fn refused(reason: &PlanError) -> Error {
 
 /// Returns the error for a consensus timeout. The layout may still be committed.
 #[must_use]
-pub fn undecided(next: &Layout, reason: &str) -> Error {
+pub(crate) fn undecided(next: &Layout, reason: &str) -> Error {
     let detail = format!(
         "layout {} is not confirmed but may still be committed: {reason}; check operation {}",
         next.version(),

@@ -9,24 +9,22 @@ use crate::protocol::ring::operations::progress::{LayoutChangeStage, stage, step
 use crate::protocol::ring::{Chain, ChainView, Layout, Member};
 use crate::protocol::types::{NodeId, StoreId};
 
-pub use crate::kv::compat::admin_progress_aliases::*;
-
 /// Node-local observations that supplement the layout state in a progress report.
 #[derive(Clone, Copy)]
-pub struct LocalObservations<'a> {
+pub(crate) struct LocalObservations<'a> {
     /// Returns a member's state: `up`, `down` or `syncing`.
-    pub state: &'a dyn Fn(&Member) -> String,
+    pub(crate) state: &'a dyn Fn(&Member) -> String,
     /// Returns when the change started waiting for a member (RFC 3339).
-    pub waiting_since: &'a dyn Fn(StoreId) -> Option<String>,
+    pub(crate) waiting_since: &'a dyn Fn(StoreId) -> Option<String>,
     /// Returns when this node learned of a layout version (RFC 3339).
-    pub known_since: &'a dyn Fn(u64) -> Option<String>,
+    pub(crate) known_since: &'a dyn Fn(u64) -> Option<String>,
     /// Completed and total units of data transfer for the current change, if known. Layout trackers count only steps.
-    pub transferred: Option<(u64, u64)>,
+    pub(crate) transferred: Option<(u64, u64)>,
 }
 
 /// Returns the members the current layout change is waiting for.
 #[must_use]
-pub fn blocker_views(view: ChainView<'_>, observed: LocalObservations<'_>) -> Vec<WaitView> {
+pub(crate) fn blocker_views(view: ChainView<'_>, observed: LocalObservations<'_>) -> Vec<WaitView> {
     let newest = view.chain.newest();
     let wait = |(store, awaited)| {
         let member = newest.member(newest.member_by_store(store)?);
@@ -42,7 +40,7 @@ pub fn blocker_views(view: ChainView<'_>, observed: LocalObservations<'_>) -> Ve
 
 /// Builds the report of known layouts and each member's progress.
 #[must_use]
-pub fn layout_view(view: ChainView<'_>, observed: LocalObservations<'_>, candidates: &[Member]) -> LayoutView {
+pub(crate) fn layout_view(view: ChainView<'_>, observed: LocalObservations<'_>, candidates: &[Member]) -> LayoutView {
     let chain = view.chain;
     let newest = chain.newest();
     let summarise = |layout: &Layout| summary(parent(chain, layout), layout, (observed.known_since)(layout.version()));
@@ -103,7 +101,7 @@ fn progress(view: ChainView<'_>, observed: LocalObservations<'_>) -> (u64, u64) 
 
 /// Returns the API name of an operation stage.
 #[must_use]
-pub const fn stage_name(stage: LayoutChangeStage) -> &'static str {
+pub(crate) const fn stage_name(stage: LayoutChangeStage) -> &'static str {
     match stage {
         LayoutChangeStage::Unheard => "unheard",
         LayoutChangeStage::Lost => "lost",
@@ -115,7 +113,7 @@ pub const fn stage_name(stage: LayoutChangeStage) -> &'static str {
 }
 
 /// Returns the stage of a layout operation. Fails if `id` is malformed.
-pub fn operation_stage(view: ChainView<'_>, id: &str) -> Result<LayoutChangeStage, Error> {
+pub(crate) fn operation_stage(view: ChainView<'_>, id: &str) -> Result<LayoutChangeStage, Error> {
     let unreadable = || {
         let detail = format!("invalid operation ID {id:?}; expected layout-VERSION-HASH, as returned by a commit");
         Error::refused(ErrorCode::NotKnown, detail)
@@ -128,7 +126,7 @@ pub fn operation_stage(view: ChainView<'_>, id: &str) -> Result<LayoutChangeStag
 
 /// Builds the progress report of a layout operation. `running_for` is how long this node has seen it running.
 #[must_use]
-pub fn operation_view(
+pub(crate) fn operation_view(
     view: ChainView<'_>,
     observed: LocalObservations<'_>,
     id: &str,

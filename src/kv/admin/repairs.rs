@@ -7,7 +7,7 @@ use super::layouts::OperationView;
 use crate::kv::{Error, ErrorCode};
 
 /// Prefix of repair operation IDs.
-pub const REPAIR_ID: &str = "repair-";
+pub(crate) const REPAIR_ID: &str = "repair-";
 
 /// On-demand repair. The default implementation rejects every request.
 pub trait RepairAdmin: Send + Sync {
@@ -25,7 +25,7 @@ pub trait RepairAdmin: Send + Sync {
 
 /// Returns the error for an unknown repair ID.
 #[must_use]
-pub fn unknown_repair(id: &str) -> Error {
+pub(crate) fn unknown_repair(id: &str) -> Error {
     let detail = format!("repair {id:?} not found; query the node that started it (only recent repairs are kept)");
     Error::refused(ErrorCode::NotKnown, detail)
 }

@@ -8,7 +8,7 @@ use crate::kv::{Error, ErrorCode};
 use crate::platform::env::BoxFuture;
 
 /// Prefix of snapshot operation IDs.
-pub const SNAPSHOT_ID: &str = "snapshot-";
+pub(crate) const SNAPSHOT_ID: &str = "snapshot-";
 
 /// Snapshot management. The default implementation cannot take snapshots.
 pub trait SnapshotAdmin: Send + Sync {
@@ -36,7 +36,7 @@ pub trait SnapshotAdmin: Send + Sync {
 
 /// Returns the error for an unknown snapshot name or ID.
 #[must_use]
-pub fn unknown_snapshot(name: &str) -> Error {
+pub(crate) fn unknown_snapshot(name: &str) -> Error {
     let detail = format!("snapshot {name:?} not found; see `quorate snapshot list`");
     Error::refused(ErrorCode::NotKnown, detail)
 }

@@ -31,7 +31,6 @@ pub trait NodeView:
     /// writes at W = 1.
     fn ready(&self) -> Result<(), String>;
     /// Checks that the node is ready and counts fully toward quorums, or that no other member could take its clients.
-    #[doc(hidden)]
     fn strictly_ready(&self) -> Result<(), String> {
         self.ready()
     }
@@ -183,12 +182,11 @@ pub struct HealthWarning {
 }
 
 impl HealthWarning {
-    pub(crate) const JOIN_ENDS_DOWNGRADE: &'static str = "join_ends_downgrade";
     pub(crate) const ARCHIVE_OMITS_KEYS: &'static str = "archive_omits_keys";
 
     /// Returns whether this only informs the operator, so that the cluster still counts as healthy.
     pub(crate) fn is_note(&self) -> bool {
-        [Self::JOIN_ENDS_DOWNGRADE, Self::ARCHIVE_OMITS_KEYS].contains(&self.code.as_str())
+        self.code == Self::ARCHIVE_OMITS_KEYS
     }
 }
 

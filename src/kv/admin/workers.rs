@@ -60,7 +60,7 @@ impl FromStr for WorkerCommand {
 
 /// Returns the error for an unknown worker name, listing the valid ones.
 #[must_use]
-pub fn unknown_worker(name: &str, known: &WorkersView) -> Error {
+pub(crate) fn unknown_worker(name: &str, known: &WorkersView) -> Error {
     let names: Vec<&str> = known.workers.iter().map(|worker| worker.name.as_str()).collect();
     let available = if names.is_empty() {
         "no worker has started on this node yet".to_owned()

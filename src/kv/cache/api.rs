@@ -133,19 +133,16 @@ pub trait CacheKv: Send + Sync {
 
     /// Lists a page of the keys that have a fresh value in this region, and returns the cursor of the next. Of `options`, it
     /// uses the prefix, cursor, limit and timeout.
-    #[doc(hidden)]
     fn cached_keys(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<CachedKeys, Error>> {
         self.cached_range(bucket, ListRange::default(), options)
     }
 
     /// Like `cached_keys`, between bounds or in reverse.
-    #[doc(hidden)]
     fn cached_range(&self, bucket: Bucket, _: ListRange, _: ListOptions) -> BoxFuture<'_, Result<CachedKeys, Error>> {
         let detail = format!("the cached keys of {bucket} can be listed only by a node");
         Box::pin(std::future::ready(Err(Error::bad_parameter(detail))))
     }
 
     /// Returns the environment in which leases are renewed and released.
-    #[doc(hidden)]
     fn lease_env(&self) -> &Env;
 }

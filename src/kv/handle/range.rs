@@ -251,7 +251,7 @@ impl<C> Scan<C> {
             let BucketHandle { kv, bucket, .. } = &self.handle;
             let options = ListOptions { values, ..self.next_page(self.handle.defaults().await?) };
             let mut page = kv.list_range(bucket.clone(), self.range.clone(), options).await?.without_gaps(bucket)?;
-            // An implementation that predates indexes ignores the query, and lists every key.
+            // A `Kv` without indexes may ignore the query, and list every key.
             if self.range.index.is_some() && page.keys.iter().any(|row| row.term.is_none()) {
                 return Err(no_indexes_error());
             }

@@ -9,8 +9,8 @@ use serde::de::DeserializeOwned;
 
 use super::atomic::{CONFLICT_BACKOFF, Versioned};
 use super::{BucketHandle, Codec, HandleError, Json};
-use crate::kv::inheritance::{Inheritance, remaining};
-use crate::kv::{Error, ErrorCode, KeyOperation, Outcome, TransactionAnswer, TransactionRequest, Value};
+use crate::kv::inheritance::Inheritance;
+use crate::kv::{KeyOperation, Outcome, TransactionRequest, Value};
 use crate::protocol::types::Key;
 use crate::protocol::types::sync::Mutex;
 
@@ -92,29 +92,10 @@ impl<C> BucketHandle<C> {
             timeout: options.timeout,
             ..TransactionRequest::new(self.bucket.clone())
         };
-        match self.transact_with_expiries(request).await {
+        match self.kv.transact(request).await {
             Err(error) if error.failed_condition().is_some() && error.outcome == Outcome::NotApplied => Ok(false),
             result => Ok(result.map(|_| true)?),
         }
-    }
-
-    /// Sends a transaction. A node before release 0.8.0 takes no fixed expiry there, and then gets the remaining time.
-    async fn transact_with_expiries(&self, mut request: TransactionRequest) -> Result<TransactionAnswer, Error> {
-        if !request.operations.iter().any(|(_, operation)| matches!(operation, KeyOperation::PutUntil(..))) {
-            return self.kv.transact(request).await;
-        }
-        match self.kv.transact(request.clone()).await {
-            Err(error) if error.code == ErrorCode::BadParameter && error.outcome == Outcome::NotApplied => {}
-            result => return result,
-        }
-
-        let now = self.env().clock.wall();
-        for (_, operation) in &mut request.operations {
-            if let KeyOperation::PutUntil(value, expires_at) = operation {
-                *operation = KeyOperation::Put(std::mem::take(value), remaining(*expires_at, now));
-            }
-        }
-        self.kv.transact(request).await
     }
 }
 

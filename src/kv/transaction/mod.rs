@@ -69,7 +69,7 @@ pub enum KeyOperation {
     Delete,
     /// Adds to a decimal value, starting from 0, and returns the sum. With [`Lifetime::Unsaid`] it keeps the expiry.
     Increment(i64, Lifetime),
-    /// Stores a value that expires at a fixed time. It needs a node of release 0.8.0 or later.
+    /// Stores a value that expires at a fixed time.
     PutUntil(Value, Wall),
 }
 

@@ -20,8 +20,8 @@ use crate::platform::request::{
 use crate::protocol::quorum::ReplicaResult;
 use crate::protocol::types::{Mono, Trace, TraceId};
 
-/// The released name of the log, which log filters refer to.
-pub(crate) const SLOW_LOG: &str = "quorate::node::slow_log";
+/// The log target of slow requests.
+const SLOW_LOG: &str = "quorate::node::slow_log";
 /// The kind of a failure that counts as limited, and not as an error.
 const BUCKET_FULL: &str = "bucket_full";
 /// Logged keys are truncated to this length.

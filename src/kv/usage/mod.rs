@@ -25,8 +25,6 @@ pub(crate) use limits::Admitted;
 pub(crate) use limits::MIN_RETRY_DELAY;
 pub(crate) use limits::{BucketLimits, Limited, Queue, Quota};
 pub(crate) use meter::Meter;
-#[cfg(all(test, feature = "cli"))]
-pub(crate) use metered::SLOW_LOG;
 pub(crate) use metered::{Ended, Metered};
 pub use views::BucketStatistics;
 pub(crate) use views::{HotEntry, HotLists, HotView, UsageReports};

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::kv::admin::LevelValue;
 use crate::kv::batch::{BatchResult, MAX_BATCH_OPS, Operation};
@@ -15,66 +16,108 @@ use crate::kv::wire::{
 };
 use crate::kv::{
     ContextToken, Counted, Error, ErrorCode, FloorToken, Lifetime, LifetimeError, Outcome, ReadAnswer, ReadOptions,
-    RepairMode, SiblingView, Value, WriteAnswer, WriteOptions,
+    RepairMode, SiblingView, Update, Value, WriteAnswer, WriteOptions,
 };
 use crate::protocol::quorum::{Explain, Level, LevelError};
 use crate::protocol::types::{Bucket, Key, ObjectId, Trace, json};
-
-pub use crate::kv::compat::wire_batch_aliases::*;
 
 /// One operation in a batch request. `op` is `get`, `put`, `patch` or `delete`. The other fields mean the same as the
 /// parameter or header of that name in a single request.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[allow(missing_docs, reason = "the fields are described in the HTTP reference")]
-#[schemars(transform = super::batch_item::describe_operation)]
-pub struct OperationDocument {
+#[schemars(transform = describe_operation)]
+pub(crate) struct OperationDocument {
     #[schemars(extend("enum" = ["get", "put", "patch", "delete"]))]
-    pub op: String,
-    pub bucket: String,
+    pub(crate) op: String,
+    pub(crate) bucket: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub key: Option<String>,
+    pub(crate) key: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub key_b64: Option<String>,
+    pub(crate) key_b64: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub value: Option<String>,
+    pub(crate) value: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub value_b64: Option<String>,
+    pub(crate) value_b64: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub content_type: Option<String>,
+    pub(crate) content_type: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub meta: BTreeMap<String, String>,
+    pub(crate) meta: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub context: Option<ContextToken>,
+    pub(crate) context: Option<ContextToken>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub floor: Option<FloorToken>,
+    pub(crate) floor: Option<FloorToken>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub idempotency_key: Option<String>,
+    pub(crate) idempotency_key: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub consistency: Option<LevelValue>,
+    pub(crate) consistency: Option<LevelValue>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub r: Option<LevelValue>,
+    pub(crate) r: Option<LevelValue>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub w: Option<LevelValue>,
+    pub(crate) w: Option<LevelValue>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "json::text_or_number")]
     #[schemars(extend("type" = ["string", "number", "null"]))]
-    pub ttl: Option<String>,
+    pub(crate) ttl: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub durable: Option<u32>,
+    pub(crate) durable: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sloppy: Option<bool>,
+    pub(crate) sloppy: Option<bool>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub repair: Option<RepairMode>,
+    pub(crate) repair: Option<RepairMode>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub hedge: Option<bool>,
+    pub(crate) hedge: Option<bool>,
     #[serde(default, rename = "return", skip_serializing_if = "Option::is_none")]
     #[schemars(extend("enum" = ["body", null]))]
-    pub return_: Option<String>,
+    pub(crate) return_: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub(crate) expires_at: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub(crate) if_match: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub(crate) if_none_match: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub(crate) ignore_limits: Option<bool>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub(crate) keep_ttl: Option<bool>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub(crate) touch: Option<bool>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub(crate) one_round_trip: Option<bool>,
+    /// The changes of a patch. The server parses their fields separately, so that no long number is rounded.
+    #[serde(flatten, skip_deserializing)]
+    #[schemars(skip)]
+    pub(crate) update: Option<Update>,
 }
 
-/// JSON field names of an [`OperationDocument`].
-pub const OPERATION_FIELDS: [&str; 20] = [
+/// Adds the fields whose schemas are not derived to the schema of an operation.
+fn describe_operation(schema: &mut schemars::Schema) {
+    let Some(properties) = schema.get_mut("properties") else { return };
+    let flag = |description: &str| json!({"type": ["boolean", "null"], "description": description});
+    properties["expires_at"] = json!({"type": ["string", "null"], "format": "date-time"});
+    properties["if_match"] = json!({"type": ["string", "null"], "description": "An ETag, or `*` for any value."});
+    properties["if_none_match"] = json!({"enum": ["*", null], "description": "Write only if the key has no value."});
+    properties["ignore_limits"] = json!({"type": ["boolean", "null"]});
+    properties["keep_ttl"] = flag("Keep the expiry of a key that has a value.");
+    properties["touch"] = flag("In a patch, change only the expiry.");
+    properties["one_round_trip"] = flag("As the parameter `one_round_trip`.");
+
+    let update = json!(schemars::schema_for!(Update));
+    UPDATE_FIELDS.into_iter().for_each(|name| properties[name] = update["properties"][name].clone());
+}
+
+/// JSON field names of an [`Update`].
+pub(crate) const UPDATE_FIELDS: [&str; 5] = ["increment", "add", "remove", "set", "clear"];
+
+/// JSON field names of an [`OperationDocument`], apart from those of its update.
+pub(crate) const OPERATION_FIELDS: [&str; 27] = [
     "op",
     "bucket",
     "key",
@@ -95,48 +138,55 @@ pub const OPERATION_FIELDS: [&str; 20] = [
     "repair",
     "hedge",
     "return",
+    "expires_at",
+    "if_match",
+    "if_none_match",
+    "ignore_limits",
+    "keep_ttl",
+    "touch",
+    "one_round_trip",
 ];
 
 /// Body of a batch request.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct BatchDocument {
+pub(crate) struct BatchDocument {
     /// The operations.
     #[schemars(length(max = MAX_BATCH_OPS))]
-    pub ops: Vec<OperationDocument>,
+    pub(crate) ops: Vec<OperationDocument>,
 }
 
 /// Defaults for options that a batch operation omits, taken from the request or the bucket.
 #[derive(Clone, PartialEq, Debug)]
-pub struct BatchDefaults {
+pub(crate) struct BatchDefaults {
     /// Read consistency level (R).
-    pub r: Level,
+    pub(crate) r: Level,
     /// Write consistency level (W).
-    pub w: Level,
+    pub(crate) w: Level,
     /// Whether to use a sloppy quorum if neither the operation nor the request specifies it.
-    pub sloppy: bool,
+    pub(crate) sloppy: bool,
     /// The request's `sloppy` parameter, if given.
-    pub said_sloppy: Option<bool>,
+    pub(crate) said_sloppy: Option<bool>,
     /// Number of replicas that must flush a write to disk.
-    pub durable: u32,
+    pub(crate) durable: u32,
     /// Time limit, measured from the start of the batch.
-    pub timeout: Duration,
+    pub(crate) timeout: Duration,
     /// Whether to include a per-replica trace in each result.
-    pub explain: bool,
+    pub(crate) explain: bool,
     /// Trace context of the request.
-    pub trace: Option<Trace>,
+    pub(crate) trace: Option<Trace>,
 }
 
 /// Derives the idempotency key of operation `index` (zero-based) from the batch's key, so that retrying a batch
 /// deduplicates each write. The format is `batch/AT/` followed by the hex BLAKE3 hash of the batch's key.
 #[must_use]
-pub fn derive_idempotency_key(batch: &[u8], index: usize) -> Bytes {
+pub(crate) fn derive_idempotency_key(batch: &[u8], index: usize) -> Bytes {
     format!("batch/{index}/{}", blake3::hash(batch).to_hex()).into()
 }
 
 impl OperationDocument {
     /// Parses the bucket and key.
-    pub fn id(&self) -> Result<ObjectId, Error> {
+    pub(crate) fn id(&self) -> Result<ObjectId, Error> {
         let bucket = Bucket::new(&self.bucket).map_err(|invalid| Error::bad_parameter(invalid.to_string()))?;
         let key = match (&self.key, &self.key_b64) {
             (Some(_), Some(_)) => {
@@ -153,8 +203,9 @@ impl OperationDocument {
         Ok(ObjectId::new(bucket, Key::new(key).map_err(|invalid| Error::bad_parameter(invalid.to_string()))?))
     }
 
-    /// Validates the fields and builds the operation, filling in omitted options from the defaults.
-    pub fn operation(self, defaults: &BatchDefaults) -> Result<Operation, Error> {
+    /// Validates the fields and builds the operation, filling in omitted options from the defaults. The caller applies
+    /// the fields for which an [`Operation`] has no place, such as the condition.
+    pub(crate) fn operation(self, defaults: &BatchDefaults) -> Result<Operation, Error> {
         let id = self.id()?;
         match self.op.as_str() {
             "get" => Ok(Operation::Get(id, self.read_options(defaults)?)),
@@ -173,11 +224,7 @@ impl OperationDocument {
 
     /// Like [`OperationDocument::operation`], for an operation that has the fields of an update.
     #[cfg(feature = "http")]
-    pub(crate) fn patch(
-        self,
-        update: crate::kv::Update,
-        defaults: &BatchDefaults,
-    ) -> Result<crate::kv::WriteRequest, Error> {
+    pub(crate) fn patch(self, update: Update, defaults: &BatchDefaults) -> Result<crate::kv::WriteRequest, Error> {
         if self.op != "patch" {
             return Err(Error::bad_parameter(
                 "increment, add, remove, set and clear apply only to a patch; set op to patch",
@@ -294,7 +341,7 @@ impl OperationDocument {
 
     /// Encodes an operation with explicit options, so that bucket defaults do not apply. The timeout and `explain` are
     /// set on the request instead.
-    pub fn of(operation: Operation) -> Result<Self, Error> {
+    pub(crate) fn of(operation: Operation) -> Result<Self, Error> {
         let (op, id, value) = match &operation {
             Operation::Get(id, _) => ("get", id, None),
             Operation::Put(id, value, _) => ("put", id, Some(value)),
@@ -333,11 +380,57 @@ impl OperationDocument {
         }
         Ok(document)
     }
+
+    /// Encodes an operation with its expiry, condition and patch.
+    #[cfg(feature = "client")]
+    pub(crate) fn of_item(item: crate::kv::batch::BatchItem) -> Result<Self, Error> {
+        use crate::kv::batch::BatchItem;
+        use crate::kv::{Condition, Patch, WriteRequest};
+        use crate::protocol::types::retry::AttemptLookup;
+
+        let WriteRequest {
+            id,
+            value,
+            options,
+            expires_at,
+            condition,
+            patch,
+            retry_age: _,
+            ignores_limits,
+            requires_cache: _,
+            inherits_expiry: _,
+            keep_ttl,
+            lookup,
+        } = match item {
+            BatchItem::Read(id, options) => return Self::of(Operation::Get(id, options)),
+            BatchItem::Write(request) => request,
+        };
+        let mut document = Self::of(match value {
+            Some(value) => Operation::Put(id, value, options),
+            None => Operation::Delete(id, options),
+        })?;
+        document.expires_at = expires_at.map(date::rfc3339);
+        document.ignore_limits = ignores_limits.then_some(true);
+        document.keep_ttl = keep_ttl.then_some(true);
+        document.touch = (patch == Some(Patch::Touch)).then_some(true);
+        document.one_round_trip = (lookup == AttemptLookup::Never).then_some(true);
+        match condition {
+            None => {}
+            Some(Condition::Absent) => document.if_none_match = Some("*".to_owned()),
+            Some(Condition::Exists) => document.if_match = Some("*".to_owned()),
+            Some(Condition::Version(version)) => document.if_match = Some(version.to_string()),
+        }
+        if patch.is_some() {
+            document.op = "patch".to_owned();
+        }
+        document.update = patch.map(Update::from);
+        Ok(document)
+    }
 }
 
 /// Result of one operation in a batch response.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
-#[schemars(transform = super::batch_item::describe_result)]
+#[schemars(transform = describe_result)]
 pub struct ResultDocument {
     /// HTTP status the operation would have returned as a single request.
     pub status: u16,
@@ -380,9 +473,20 @@ pub struct ResultDocument {
     /// Per-replica trace, if requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub explain: Option<Explain>,
+    /// Same as the `Quorate-Version` header.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub version: Option<String>,
     /// Error body the operation would have returned as a single request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<ProblemDocument>,
+}
+
+/// Adds `version` to the schema of a result.
+fn describe_result(schema: &mut schemars::Schema) {
+    if let Some(properties) = schema.get_mut("properties") {
+        properties["version"] = json!({"type": "string", "description": "Same as the `Quorate-Version` header."});
+    }
 }
 
 /// Body of a batch response: one result per operation, in request order.
@@ -395,7 +499,7 @@ pub struct Results {
 impl ResultDocument {
     /// Encodes a failed operation.
     #[must_use]
-    pub fn of_problem(error: ProblemDocument) -> Self {
+    pub(crate) fn of_problem(error: ProblemDocument) -> Self {
         Self { status: error.status, outcome: error.outcome, error: Some(error), ..Self::empty() }
     }
 
@@ -415,13 +519,14 @@ impl ResultDocument {
             replicas: None,
             replayed: false,
             explain: None,
+            version: None,
             error: None,
         }
     }
 
     /// Encodes a successful read with all its siblings.
     #[must_use]
-    pub fn of_read(answer: ReadAnswer) -> Self {
+    pub(crate) fn of_read(answer: ReadAnswer) -> Self {
         Self {
             context: Some(answer.context),
             floor: Some(answer.floor),
@@ -435,7 +540,7 @@ impl ResultDocument {
 
     /// Encodes a successful write.
     #[must_use]
-    pub fn of_write(answer: WriteAnswer) -> Self {
+    pub(crate) fn of_write(answer: WriteAnswer) -> Self {
         Self {
             status: if answer.siblings.is_some() { 200 } else { 204 },
             context: answer.context,

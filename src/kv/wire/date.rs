@@ -1,31 +1,28 @@
 //! Date formats: RFC 3339 for JSON and RFC 9110 for `Last-Modified`. For display only.
 
+use std::fmt::Display;
+use std::io::Write;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use httpdate::HttpDate;
+use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use time::{OffsetDateTime, UtcDateTime};
 
 use crate::protocol::types::Wall;
 
 /// The last millisecond of the year 9999, the latest time both formats can represent.
 const MAX_MILLIS: u64 = 253_402_300_799_999;
 
-fn date_time(at: Wall) -> UtcDateTime {
-    UtcDateTime::from_unix_timestamp((at.0.min(MAX_MILLIS) / 1000).cast_signed()).unwrap_or(UtcDateTime::UNIX_EPOCH)
+fn system_time(at: Wall) -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(at.0.min(MAX_MILLIS))
 }
 
-/// Fills `field` with the last decimal digits of `number`.
-fn put_digits(field: &mut [u8], number: impl Into<i32>) {
-    let mut number = number.into().unsigned_abs();
-    for digit in field.iter_mut().rev() {
-        *digit = b'0' + (number % 10) as u8;
-        number /= 10;
-    }
-}
-
-/// Fills the digits of `00:00:00`.
-fn put_time(field: &mut [u8], at: UtcDateTime) {
-    put_digits(&mut field[0..2], at.hour());
-    put_digits(&mut field[3..5], at.minute());
-    put_digits(&mut field[6..8], at.second());
+/// Formats a date of `N` bytes on the stack.
+fn to_array<const N: usize>(date: impl Display) -> [u8; N] {
+    let mut text = [0; N];
+    let written = write!(&mut text[..], "{date}");
+    debug_assert!(written.is_ok(), "a date up to the year 9999 has a fixed length");
+    text
 }
 
 /// Formats a time as `2026-01-01T00:00:00.000Z`, clamped to the year 9999.
@@ -34,17 +31,9 @@ pub fn rfc3339(at: Wall) -> String {
     String::from_utf8_lossy(&rfc3339_bytes(at)).into_owned()
 }
 
-/// Like [`rfc3339`]. Avoids the formatting machinery, because every cache hit needs one.
+/// Like [`rfc3339`]. Does not allocate, because every cache hit needs one.
 pub(crate) fn rfc3339_bytes(at: Wall) -> [u8; 24] {
-    let mut text = *b"0000-00-00T00:00:00.000Z";
-    put_digits(&mut text[20..23], (at.0.min(MAX_MILLIS) % 1000) as u16);
-    let at = date_time(at);
-    let (year, month, day) = at.to_calendar_date();
-    put_digits(&mut text[0..4], year);
-    put_digits(&mut text[5..7], u8::from(month));
-    put_digits(&mut text[8..10], day);
-    put_time(&mut text[11..19], at);
-    text
+    to_array(humantime::format_rfc3339_millis(system_time(at)))
 }
 
 /// Parses an RFC 3339 time from 1970 onwards, rounding down to milliseconds.
@@ -56,18 +45,8 @@ pub fn parse_rfc3339(text: &str) -> Option<Wall> {
 
 /// Formats a time as `Thu, 01 Jan 1970 00:00:00 GMT`. Does not allocate, because every value response needs one.
 #[must_use]
-pub fn http_date(at: Wall) -> [u8; 29] {
-    const DAYS: &[u8] = b"MonTueWedThuFriSatSun";
-    const MONTHS: &[u8] = b"JanFebMarAprMayJunJulAugSepOctNovDec";
-    let mut text = *b"Day, 00 Mon 0000 00:00:00 GMT";
-    let at = date_time(at);
-    let (year, month, day) = at.to_calendar_date();
-    text[0..3].copy_from_slice(&DAYS[3 * usize::from(at.weekday().number_days_from_monday())..][..3]);
-    put_digits(&mut text[5..7], day);
-    text[8..11].copy_from_slice(&MONTHS[3 * usize::from(u8::from(month) - 1)..][..3]);
-    put_digits(&mut text[12..16], year);
-    put_time(&mut text[17..25], at);
-    text
+pub(crate) fn http_date(at: Wall) -> [u8; 29] {
+    to_array(HttpDate::from(system_time(at)))
 }
 
 #[cfg(test)]
@@ -103,15 +82,6 @@ mod tests {
         #[test]
         fn dates_round_trip(ms in 0..=MAX_MILLIS) {
             prop_assert_eq!(parse_rfc3339(&rfc3339(Wall(ms))), Some(Wall(ms)));
-        }
-    }
-
-    proptest::proptest! {
-        #[test]
-        fn formats_match_those_of_the_date_crates(millis in 0..=MAX_MILLIS) {
-            let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(millis);
-            assert_eq!(rfc3339(Wall(millis)), humantime::format_rfc3339_millis(time).to_string());
-            assert_eq!(http_date(Wall(millis)), httpdate::fmt_http_date(time).as_bytes());
         }
     }
 }

@@ -9,28 +9,28 @@ use serde::{Deserialize, Serialize};
 
 use std::collections::BTreeMap;
 
-use super::reason::replica_results;
 use super::{
-    ContextToken, Counted, ETag, Error, ErrorCode, ErrorReason, KeyGap, KeyView, ListCursor, Outcome, ReplicaReport,
+    ContextToken, Counted, ETag, Error, ErrorCode, ErrorReason, KeyGap, ListCursor, Outcome, ReplicaReport,
     SiblingView, Value,
 };
 use crate::kv::millis;
 use crate::protocol::causality::Dot;
 use crate::protocol::quorum::Explain;
-use crate::protocol::types::{ActorId, Digest, Key, ObjectId, Stamp};
+use crate::protocol::types::{ActorId, Digest, ObjectId, Stamp};
 
 pub mod batch;
-pub(crate) mod batch_item;
 pub mod cache;
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) mod changes;
 pub mod date;
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) mod elements;
-#[cfg(any(feature = "http", feature = "client"))]
 pub(crate) mod range;
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) mod transaction;
+
+pub use range::KeyDocument;
+pub(crate) use range::{FolderDocument, PageDocument};
 
 /// `Quorate-Context`: the versions a response returned, or that a write supersedes.
 pub const CONTEXT: &str = "quorate-context";
@@ -44,45 +44,45 @@ pub(crate) const RETRY_AGE: &str = "quorate-retry-age";
 /// The header with which a client says that it has just made up the request's idempotency keys, and its only value.
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) const ATTEMPT: (&str, &str) = ("quorate-attempt", "first");
-/// The header that marks a PUT as an update which keeps its key's expiry, and its only value. Older nodes ignore it.
+/// The header that marks a PUT as an update which keeps its key's expiry, and its only value.
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) const INHERIT: (&str, &str) = ("quorate-inherit", "expiry");
-/// `Quorate-Tombstones`: `repair` asks a listing for read repair. Older nodes would refuse a query parameter.
+/// `Quorate-Tombstones`: `repair` asks a listing for read repair.
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) const TOMBSTONES: &str = "quorate-tombstones";
 /// `Quorate-Meta-*`: user-defined metadata.
-pub const META_PREFIX: &str = "quorate-meta-";
+pub(crate) const META_PREFIX: &str = "quorate-meta-";
 /// `Quorate-Replicas`: answered/needed/N.
-pub const REPLICAS: &str = "quorate-replicas";
+pub(crate) const REPLICAS: &str = "quorate-replicas";
 /// `Quorate-Layout`: the layout version used for the quorum.
-pub const LAYOUT: &str = "quorate-layout";
+pub(crate) const LAYOUT: &str = "quorate-layout";
 /// `Quorate-Sloppy`: the number of fallback nodes counted in place of owners, if any.
-pub const SLOPPY: &str = "quorate-sloppy";
+pub(crate) const SLOPPY: &str = "quorate-sloppy";
 /// `Quorate-Siblings`: the number of siblings, if more than one.
 pub const SIBLINGS: &str = "quorate-siblings";
 /// `Quorate-Replayed`: the write had already been applied under the same idempotency key.
 pub const REPLAYED: &str = "quorate-replayed";
 /// `Quorate-Request-Id`: names the request in logs.
-pub const REQUEST_ID: &str = "quorate-request-id";
+pub(crate) const REQUEST_ID: &str = "quorate-request-id";
 /// `traceparent`: W3C Trace Context.
-pub const TRACEPARENT: &str = "traceparent";
+pub(crate) const TRACEPARENT: &str = "traceparent";
 /// `tracestate`: the vendors' part of W3C Trace Context.
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) const TRACESTATE: &str = "tracestate";
 /// `Quorate-Expires-At`: when the value expires.
-pub const EXPIRES_AT: &str = "quorate-expires-at";
+pub(crate) const EXPIRES_AT: &str = "quorate-expires-at";
 /// `Quorate-Explain`: the per-replica trace, as base64url JSON.
 pub const EXPLAIN: &str = "quorate-explain";
 /// `Quorate-Version`: the key's [`Version`](super::Version) in a linearizable bucket.
-pub const VERSION: &str = "quorate-version";
+pub(crate) const VERSION: &str = "quorate-version";
 /// The media type of an [`Envelope`].
 pub const ENVELOPE_TYPE: &str = "application/vnd.quorate.object+json";
 /// The media type of a [`ProblemDocument`].
-pub const PROBLEM_TYPE: &str = "application/problem+json";
+pub(crate) const PROBLEM_TYPE: &str = "application/problem+json";
 /// Maximum total size of user metadata names and values, in bytes.
-pub const MAX_META: usize = 2048;
+pub(crate) const MAX_META: usize = 2048;
 /// Maximum length of an Idempotency-Key in bytes.
-pub const MAX_IDEMPOTENCY_KEY: usize = 255;
+pub(crate) const MAX_IDEMPOTENCY_KEY: usize = 255;
 
 /// Encodes as unpadded base64url, the only base64 variant in responses.
 #[must_use]
@@ -101,7 +101,7 @@ pub fn from_base64(text: &str) -> Option<Bytes> {
 
 /// Parses the `Display` form of a [`Dot`].
 #[must_use]
-pub fn parse_dot(text: &str) -> Option<Dot> {
+pub(crate) fn parse_dot(text: &str) -> Option<Dot> {
     let (actor, stamp) = text.split_once('@')?;
     let half = |part| hex(part, 16).and_then(|bits| u64::try_from(bits).ok());
     Some(Dot::new(ActorId(half(actor)?), Stamp(half(stamp)?)))
@@ -261,65 +261,7 @@ impl Envelope {
 }
 
 /// Media type of a streamed listing: one [`KeyDocument`] per line, then a [`TrailerLine`].
-pub const LINES_TYPE: &str = "application/x-ndjson";
-
-/// A key in a list, as JSON.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct KeyDocument {
-    /// The key, if it is valid UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub key: Option<String>,
-    /// The key in base64url.
-    pub key_b64: String,
-    /// Entity tag, without quotes.
-    pub etag: String,
-    /// Number of siblings a read would return.
-    pub siblings: u32,
-    /// Live siblings, newest first, if values were requested.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub values: Option<Vec<EnvelopeSibling>>,
-}
-
-impl From<&KeyView> for KeyDocument {
-    fn from(view: &KeyView) -> Self {
-        let key = view.key.as_bytes();
-        Self {
-            key: std::str::from_utf8(key).ok().map(str::to_owned),
-            key_b64: to_base64(key),
-            etag: view.etag.to_string(),
-            siblings: view.siblings,
-            values: view.values.as_ref().map(|values| values.iter().map(EnvelopeSibling::from).collect()),
-        }
-    }
-}
-
-impl KeyDocument {
-    /// Decodes the entry. Returns `None` if a field is malformed.
-    #[must_use]
-    pub fn view(self) -> Option<KeyView> {
-        let values = match self.values {
-            None => None,
-            Some(values) => Some(values.into_iter().map(EnvelopeSibling::view).collect::<Option<_>>()?),
-        };
-        let key = Key::new(from_base64(&self.key_b64)?).ok()?;
-        Some(KeyView { key, etag: parse_etag(&self.etag)?, siblings: self.siblings, values })
-    }
-}
-
-/// A page of a list, as JSON.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct PageDocument {
-    /// The bucket.
-    pub bucket: String,
-    /// The keys, in byte order.
-    pub keys: Vec<KeyDocument>,
-    /// Cursor for the next page. Absent on the last page.
-    pub cursor: Option<ListCursor>,
-    /// Partitions that could not be read. Their keys are missing from this page.
-    pub gaps: Vec<KeyGap>,
-    /// Layout version used for the read.
-    pub layout: u64,
-}
+pub(crate) const LINES_TYPE: &str = "application/x-ndjson";
 
 /// Last line of a streamed listing. If it is missing, the stream was truncated.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -388,6 +330,14 @@ pub struct ProblemDocument {
     /// See [`Error::context`]. If the body includes an envelope's fields, this is the envelope's context.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub context: Option<ContextToken>,
+    /// The name of an [`ErrorReason`]. It is text, so that a client can read a body with a reason that it does not know.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub reason: Option<String>,
+    /// See [`Error::failed_condition`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub condition: Option<u16>,
 }
 
 impl ProblemDocument {
@@ -408,8 +358,10 @@ impl ProblemDocument {
             retry_after_ms: error.retry_after.map(millis),
             request_id: String::new(),
             layout: error.layout,
-            replicas: replica_results(error.replicas).collect(),
+            replicas: error.replicas.into(),
             context: error.context.map(|token| *token),
+            reason: error.reason.map(ErrorReason::name),
+            condition: error.failed_condition,
         }
     }
 
@@ -431,8 +383,11 @@ impl ProblemDocument {
             None if self.code == cache::ORIGIN_FAILED => (ErrorCode::Unexpected, self.detail),
             None => (unknown_code(self.status), format!("{} {}: {}", self.status, self.code, self.detail)),
         };
-        let error = Error {
+        // Some reasons have an HTTP code of their own.
+        let reason = self.reason.as_deref().and_then(ErrorReason::parse).or_else(|| ErrorReason::parse(&self.code));
+        Error {
             code,
+            reason,
             outcome: self.outcome,
             detail,
             required: self.required,
@@ -443,27 +398,9 @@ impl ProblemDocument {
             retry_after: self.retry_after_ms.map(std::time::Duration::from_millis),
             context: self.context.map(Box::new),
             explain: None,
-        };
-        // Some reasons have an HTTP code of their own.
-        ErrorReason::parse(&self.code).into_iter().fold(error, Error::with_reason)
-    }
-}
-
-/// An error body as a client reads it: a [`ProblemDocument`] and the fields that it cannot gain.
-#[cfg(any(test, feature = "client"))]
-#[derive(Deserialize)]
-pub(crate) struct ProblemBody {
-    #[serde(flatten)]
-    document: ProblemDocument,
-    reason: Option<String>,
-    condition: Option<usize>,
-}
-
-#[cfg(any(test, feature = "client"))]
-impl ProblemBody {
-    pub(crate) fn error(self) -> Error {
-        let error = self.document.error().with_failed_condition(self.condition);
-        self.reason.as_deref().and_then(ErrorReason::parse).into_iter().fold(error, Error::with_reason)
+            failed_condition: self.condition,
+            internal_cause: None,
+        }
     }
 }
 
@@ -473,7 +410,7 @@ const BAD_REQUEST_CODES: [&str; 6] =
 
 /// Infers an error code from the HTTP status, for a response whose code is missing or unrecognised.
 #[must_use]
-pub fn unknown_code(status: u16) -> ErrorCode {
+pub(crate) fn unknown_code(status: u16) -> ErrorCode {
     match status {
         401 | 403 => ErrorCode::Unauthorized,
         501 => ErrorCode::NotYet,
@@ -484,7 +421,7 @@ pub fn unknown_code(status: u16) -> ErrorCode {
 
 /// Returns the problem `type` URN for an error code.
 #[must_use]
-pub fn problem_type(code: &str) -> String {
+pub(crate) fn problem_type(code: &str) -> String {
     format!("urn:quorate:problem:{}", code.replace('_', "-"))
 }
 

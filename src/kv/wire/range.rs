@@ -1,27 +1,36 @@
-//! The JSON of a listing, which adds contexts to the released [`KeyDocument`] and [`PageDocument`](super::PageDocument).
+//! The JSON of a listing.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::{KeyDocument, to_base64};
-use crate::kv::{ContextToken, IndexStatus, KeyGap, ListCursor, RangeKey};
+use super::{EnvelopeSibling, from_base64, parse_etag, to_base64};
+use crate::kv::{ContextToken, KeyGap, KeyView, ListCursor, RangeKey};
 use crate::protocol::types::Key;
 
 /// A key in a list, as JSON.
-#[derive(Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "KeyDocument")]
-pub(crate) struct RangeKeyDocument {
-    #[serde(flatten)]
-    key: KeyDocument,
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct KeyDocument {
+    /// The key, if it is valid UTF-8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// The key in base64url.
+    pub key_b64: String,
+    /// Entity tag, without quotes.
+    pub etag: String,
+    /// Number of siblings a read would return.
+    pub siblings: u32,
+    /// Live siblings, newest first, if values were requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub values: Option<Vec<EnvelopeSibling>>,
     /// With values: the context with which a write replaces them. A linearizable key has one only if a majority has
     /// confirmed its version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    context: Option<ContextToken>,
+    pub context: Option<ContextToken>,
     /// With `index`: the value of each indexed field.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "exact_term")]
-    term: Option<Vec<Value>>,
+    pub term: Option<Vec<Value>>,
 }
 
 /// Parses a term. `serde_json` may round a number to its neighbour, which would not match as an operand.
@@ -34,23 +43,49 @@ fn exact_term<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<V
     fields.map(|fields| fields.iter().map(|field| parse(field.get())).collect()).transpose()
 }
 
-impl From<&RangeKey> for RangeKeyDocument {
-    fn from(key: &RangeKey) -> Self {
-        Self { key: KeyDocument::from(&key.view), context: key.context.clone(), term: key.term.clone() }
+impl From<&KeyView> for KeyDocument {
+    fn from(view: &KeyView) -> Self {
+        let key = view.key.as_bytes();
+        Self {
+            key: std::str::from_utf8(key).ok().map(str::to_owned),
+            key_b64: to_base64(key),
+            etag: view.etag.to_string(),
+            siblings: view.siblings,
+            values: view.values.as_ref().map(|values| values.iter().map(EnvelopeSibling::from).collect()),
+            context: None,
+            term: None,
+        }
     }
 }
 
-impl RangeKeyDocument {
-    /// Returns `None` if a field is malformed.
+impl From<&RangeKey> for KeyDocument {
+    fn from(key: &RangeKey) -> Self {
+        Self { context: key.context.clone(), term: key.term.clone(), ..Self::from(&key.view) }
+    }
+}
+
+impl KeyDocument {
+    /// Decodes the entry. Returns `None` if a field is malformed.
+    #[must_use]
+    pub fn view(self) -> Option<KeyView> {
+        let values = match self.values {
+            None => None,
+            Some(values) => Some(values.into_iter().map(EnvelopeSibling::view).collect::<Option<_>>()?),
+        };
+        let key = Key::new(from_base64(&self.key_b64)?).ok()?;
+        Some(KeyView { key, etag: parse_etag(&self.etag)?, siblings: self.siblings, values })
+    }
+
+    /// Decodes the entry with its context and term. Returns `None` if a field is malformed.
     #[cfg(feature = "client")]
-    pub(crate) fn decode(self) -> Option<RangeKey> {
-        Some(RangeKey { view: self.key.view()?, context: self.context, term: self.term })
+    pub(crate) fn decode(mut self) -> Option<RangeKey> {
+        Some(RangeKey { context: self.context.take(), term: self.term.take(), view: self.view()? })
     }
 }
 
 /// A folder in a list: the start of one or more keys, up to and including the delimiter.
-#[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct FolderDocument {
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct FolderDocument {
     /// The folder, if it is valid UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     folder: Option<String>,
@@ -69,32 +104,32 @@ impl FolderDocument {
     /// Returns `None` if the folder is malformed.
     #[cfg(feature = "client")]
     pub(crate) fn decode(self) -> Option<Key> {
-        Key::new(super::from_base64(&self.folder_b64)?).ok()
+        Key::new(from_base64(&self.folder_b64)?).ok()
     }
 }
 
 /// A page of a list, as JSON.
-#[derive(Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "PageDocument")]
-pub(crate) struct RangePageDocument {
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct PageDocument {
     /// The bucket.
-    pub(crate) bucket: String,
+    pub bucket: String,
     /// The keys, in byte order or in reverse.
-    pub(crate) keys: Vec<RangeKeyDocument>,
+    pub keys: Vec<KeyDocument>,
     /// With `delimiter`: the folders, in the same order.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) folders: Option<Vec<FolderDocument>>,
+    pub folders: Option<Vec<FolderDocument>>,
     /// Cursor for the next page. Absent on the last page.
-    pub(crate) cursor: Option<ListCursor>,
+    pub cursor: Option<ListCursor>,
     /// Partitions that could not be read. Their keys are missing from this page.
-    pub(crate) gaps: Vec<KeyGap>,
+    pub gaps: Vec<KeyGap>,
     /// Layout version used for the read.
-    pub(crate) layout: u64,
+    pub layout: u64,
 }
 
 /// The secondary indexes of a bucket.
+#[cfg(any(feature = "http", feature = "client"))]
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct IndexList {
     /// The indexes, in the order of their names.
-    pub(crate) indexes: Vec<IndexStatus>,
+    pub(crate) indexes: Vec<crate::kv::IndexStatus>,
 }

@@ -20,7 +20,7 @@ use crate::platform::transport::faults::{FaultyTransport, LinkFault};
 const MAX_FAULT_MS: u64 = 3_600_000;
 
 /// The process that runs nodes and can kill or restart them for fault injection.
-pub trait FaultHost: Send + Sync {
+pub(crate) trait FaultHost: Send + Sync {
     /// Crashes a node after the response to the current request is sent. Returns `false` if this host does not run it.
     fn kill(&self, node: &str) -> bool;
     /// Restarts a killed node. Returns `false` if this host does not run it.

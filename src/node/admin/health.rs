@@ -13,13 +13,13 @@ use crate::dynamo::repair::{Transfers, Worker};
 use crate::kv::admin::archives::{ArchiveState, Stall};
 use crate::kv::admin::plans::{awaited_name, quoted};
 use crate::kv::admin::{FaultsView, HealthWarning};
-use crate::kv::date;
+use crate::kv::wire::date;
 use crate::node::buckets::catalog::Catalog;
 use crate::node::buckets::stranded;
 use crate::node::state::{LACKS_LAYOUT, NodeState};
 use crate::protocol::ring::bootstrap::single_node_warning;
 use crate::protocol::ring::risk::unavailable_partitions;
-use crate::protocol::ring::{BucketSettings, Layout, Member, Release};
+use crate::protocol::ring::{BucketSettings, Layout, Member};
 use crate::protocol::types::{Bucket, StoreId};
 
 /// Time that a layout change may wait for running members before it is reported as slow.
@@ -68,7 +68,6 @@ impl HealthCheck<'_> {
             }
             check_degradation(layout, &self.node.peers.up(), &mut list);
             self.check_cluster(layout, &mut list);
-            self.check_downgrade(layout, &mut list);
             self.check_archives(&mut list);
             list.0.extend(stranded::warnings(self.node, layout));
         }
@@ -108,21 +107,6 @@ impl HealthCheck<'_> {
                 );
                 list.add_with_command(HealthWarning::ARCHIVE_OMITS_KEYS, text, "quorate backup create --help");
             }
-        }
-    }
-
-    /// Warns if any node that asks to join would start a format version that the previous release cannot read.
-    fn check_downgrade(&self, layout: &Layout, list: &mut Warnings) {
-        let releases = self.node.layout_manager.releases();
-        let is_upgraded = |member: &Member| releases.of(layout, member.store) >= Some(Release::TRAILERS);
-        if layout.lowest_release().is_none()
-            && self.node.auto_join.get()
-            && self.node.cluster_service.wants_format_5()
-            && layout.members().iter().all(is_upgraded)
-        {
-            let text = "the next node that joins or is replaced rules out a downgrade to 0.5.0 or older; set \
-                        node.auto_join = false on every member to prevent that, or cluster.min_format_version = 5 to accept it";
-            list.add(HealthWarning::JOIN_ENDS_DOWNGRADE, text);
         }
     }
 
@@ -236,7 +220,7 @@ impl HealthCheck<'_> {
             } else {
                 up.accepts_writes(store, true)
                     && !up.lacks_layout(store)
-                    && up.get(store).is_some_and(|peer| !peer.flags().needs_recovery())
+                    && up.get(store).is_some_and(|peer| !peer.flags.needs_recovery)
             }
         };
 
@@ -573,15 +557,14 @@ impl HealthCheck<'_> {
             list.0.extend(theirs.and_then(|theirs| labels::warning(member, theirs)));
             self.check_peer_flags(&member.name, status, list);
         }
-        if status.is_some_and(|status| status.flags().seedless) {
+        if status.is_some_and(|status| status.flags.seedless) {
             list.add("no_seeds", no_seeds_message(member));
         }
     }
 
     /// Warns about the conditions that a running peer reports in its heartbeats.
     fn check_peer_flags(&self, name: &str, status: &PeerStatus, list: &mut Warnings) {
-        let PeerFlags { draining, read_only, deletes_only, mints_not: writes_blocked, in_doubt, pauses, .. } =
-            status.flags();
+        let PeerFlags { draining, read_only, deletes_only, blocks_writes, needs_recovery, pauses, .. } = status.flags;
         if draining {
             let text = format!("{name} is drained or shutting down and rejects client requests");
             list.add_with_command("draining", text, &undrain_command(name));
@@ -602,13 +585,13 @@ impl HealthCheck<'_> {
         }
 
         let settled = self.node.env.clock.now().since(status.since) >= STARTUP_GRACE;
-        if settled && writes_blocked && !read_only && !draining {
+        if settled && blocks_writes && !read_only && !draining {
             list.add(
                 "coordinates_nothing",
                 format!("{name} cannot coordinate writes; run `quorate status` against it for the reason"),
             );
         }
-        if settled && in_doubt {
+        if settled && needs_recovery {
             let text =
                 format!("some partitions on {name} do not serve reads until they have synced with all other owners");
             list.add_with_command("syncing", text, "quorate workers");

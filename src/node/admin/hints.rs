@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::dynamo::replica::TargetHintStats;
 use crate::kv::admin::{HintAdmin, HintTarget, HintsLeft, HintsView, HintsWaited};
-use crate::kv::date;
+use crate::kv::wire::date;
 use crate::node::Node;
 use crate::platform::env::BoxFuture;
 use crate::platform::metrics::HintDropReason;

@@ -2,29 +2,8 @@
 
 use crate::kv::admin::HealthWarning;
 use crate::kv::admin::plans::quoted;
-use crate::kv::{Error, ErrorCode};
-use crate::node::state::NodeState;
 use crate::platform::transport::Hello;
-use crate::protocol::ring::{Layout, Member, Release};
-
-/// The first release in which a node takes its region from the layout.
-const REGION_FROM_LAYOUT: Release = Release(0, 6);
-
-/// Refuses to move a member whose release would keep counting `local_` levels in its configured region.
-pub(super) fn check_moves(node: &NodeState, newest: &Layout, next: &Layout) -> Result<(), Error> {
-    let moves = |member: &&Member| {
-        next.member_by_store(member.store).is_some_and(|index| next.member(index).region != member.region)
-    };
-    let is_older = |member: &&Member| {
-        node.layout_manager.releases().of(newest, member.store).is_some_and(|release| release < REGION_FROM_LAYOUT)
-    };
-    let Some(Member { name, .. }) = newest.members().iter().filter(moves).find(is_older) else { return Ok(()) };
-
-    let detail = format!(
-        "{name} runs a release that cannot change its region, so its local reads would miss writes; upgrade it first"
-    );
-    Err(Error::refused(ErrorCode::LayoutRefused, detail))
-}
+use crate::protocol::ring::Member;
 
 /// Compares a member's labels with those that its process was started with.
 pub(super) fn warning(member: &Member, configured: &Hello) -> Option<HealthWarning> {

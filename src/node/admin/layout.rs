@@ -21,7 +21,8 @@ use crate::kv::admin::plans::{
 };
 use crate::kv::admin::progress::{LocalObservations, layout_view, operation_stage, operation_view};
 use crate::kv::admin::{ChangeView, LayoutAdmin};
-use crate::kv::{Error, ErrorCode, ErrorReason, Outcome, date};
+use crate::kv::wire::date;
+use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::node::Node;
 use crate::node::buckets::stranded;
 use crate::node::state::NodeState;
@@ -383,7 +384,7 @@ impl LayoutOperations {
             if store == snapshot.me {
                 !self.node.replica.health().unsynced().is_empty()
             } else {
-                up.get(store).is_some_and(|peer| peer.flags().needs_recovery())
+                up.get(store).is_some_and(|peer| peer.flags.needs_recovery)
             }
         };
         let members = snapshot.newest().members().iter().map(|member| member.store);
@@ -416,7 +417,7 @@ impl LayoutOperations {
             if *store == snapshot.me {
                 self.node.layout_manager.is_voting_suspended()
             } else {
-                up.get(*store).is_some_and(|peer| peer.flags().cannot_vote())
+                up.get(*store).is_some_and(|peer| peer.flags.cannot_vote)
             }
         };
         snapshot.newest().members().iter().map(|member| member.store).filter(is_silent).collect()
@@ -442,17 +443,12 @@ impl LayoutOperations {
 
     fn make_plan(&self, request: PlanRequest) -> Result<Plan, Error> {
         let snapshot = self.serving_layouts()?;
-        let is_abort = request.abort;
         let changes = request.into();
         let plan = self.with_facts(&snapshot, |view, facts| operations::plan(view, facts, &changes));
         let mut plan = plan.map_err(|reason| refused(&reason))?;
-        plan.next =
-            prepare_layout(&self.node.layout_manager, self.node.cluster_service.joiners(), &snapshot, plan.next)
-                .map_err(|reason| refused(&reason.into()))?;
+        plan.next = prepare_layout(&self.node.layout_manager, &snapshot, plan.next)
+            .map_err(|reason| refused(&reason.into()))?;
 
-        if !is_abort {
-            super::labels::check_moves(&self.node, snapshot.newest(), &plan.next)?;
-        }
         stranded::check_none_leave(&self.node, snapshot.newest(), &plan.next)?;
         Ok(plan)
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::kv::admin::{Reachability, RegionView, RegionsView};
-use crate::kv::date;
+use crate::kv::wire::date;
 use crate::node::state::NodeState;
 use crate::protocol::types::StoreId;
 

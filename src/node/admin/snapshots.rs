@@ -13,7 +13,8 @@ use crate::kv::admin::{
     SNAPSHOT_ID, SnapshotAdmin, SnapshotBegun, SnapshotMember, SnapshotRequest, SnapshotView, SnapshotsView,
     UnreachableMember, unknown_snapshot,
 };
-use crate::kv::{Error, ErrorCode, date};
+use crate::kv::wire::date;
+use crate::kv::{Error, ErrorCode};
 use crate::node::Node;
 use crate::node::state::NodeState;
 use crate::platform::env::BoxFuture;
@@ -177,7 +178,7 @@ impl SnapshotOperations {
         let name = operation.name.clone();
         node.env.tasks.spawn(async move {
             let report_progress = |made: SnapshotRoundProgress| operation.state().progress = Some(made);
-            let ended = snapshots.make_with(&operation.name, required, &operation.cancel, &report_progress).await;
+            let ended = snapshots.make(&operation.name, required, &operation.cancel, &report_progress).await;
             operation.state().outcome = Some(ended);
             operation.ended.cancel();
         });

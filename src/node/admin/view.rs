@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn note_does_not_degrade_health() {
         let warning = |code: &str| HealthWarning { code: code.into(), ..HealthWarning::default() };
-        assert_eq!(health_while_serving(&[warning("join_ends_downgrade")]), "ok");
-        assert_eq!(health_while_serving(&[warning("join_ends_downgrade"), warning("member_down")]), "degraded");
+        assert_eq!(health_while_serving(&[warning("archive_omits_keys")]), "ok");
+        assert_eq!(health_while_serving(&[warning("archive_omits_keys"), warning("member_down")]), "degraded");
     }
 }

@@ -3,8 +3,9 @@
 use tracing::info;
 
 use crate::dynamo::repair::{Report, Worker, WorkerStatus};
+use crate::kv::Error;
 use crate::kv::admin::{ScrubView, WorkerAdmin, WorkerCommand, WorkerView, WorkersView, unknown_worker};
-use crate::kv::{Error, date};
+use crate::kv::wire::date;
 use crate::node::Node;
 use crate::node::state::NodeState;
 

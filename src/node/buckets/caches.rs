@@ -8,7 +8,7 @@ use crate::protocol::ring::Layout;
 use crate::protocol::types::Bucket;
 
 /// Validates the cache settings in `spec` against the cluster. Returns `None` for a store bucket.
-pub(super) async fn check_cache_spec(
+pub(super) fn check_cache_spec(
     node: &NodeState,
     bucket: &Bucket,
     spec: &BucketSpec,
@@ -19,6 +19,12 @@ pub(super) async fn check_cache_spec(
     if current.is_configured() && current.role != role {
         // The layout change reports that the role is fixed.
         return Ok(None);
+    }
+
+    if !current.is_configured()
+        && let Some(mode) = spec.kind(current)?.special_mode()
+    {
+        check_backs_no_cache(node, bucket, &format!("have mode={mode}"))?;
     }
 
     let Some(settings) = parse_settings(spec, role)? else { return Ok(None) };
@@ -35,7 +41,7 @@ pub(super) async fn check_cache_spec(
     }
 
     match node.cache.bucket(bucket) {
-        None => check_new_cache(node, bucket, layout).await?,
+        None => check_backs_no_cache(node, bucket, "become a cache")?,
         // While a change spread, some nodes would acknowledge writes without storing them.
         Some(existing) if existing.source != Source::Unknown && existing.settings.backing != settings.backing => {
             let backing = existing.settings.backing.as_deref().unwrap_or("none");
@@ -48,11 +54,7 @@ pub(super) async fn check_cache_spec(
     Ok(Some(settings))
 }
 
-async fn check_new_cache(node: &NodeState, bucket: &Bucket, layout: &Layout) -> Result<(), Error> {
-    if let Some(cache) = node.cache.cache_of(bucket) {
-        return Err(Error::bad_parameter(format!(
-            "{bucket} cannot become a cache, because it is the backing bucket of {cache}"
-        )));
-    }
-    node.cache.check_members(layout).await
+fn check_backs_no_cache(node: &NodeState, bucket: &Bucket, change: &str) -> Result<(), Error> {
+    let Some(cache) = node.cache.cache_of(bucket) else { return Ok(()) };
+    Err(Error::bad_parameter(format!("{bucket} cannot {change}, because it is the backing bucket of {cache}")))
 }

@@ -13,10 +13,9 @@ use super::caches::check_cache_spec;
 use super::catalog::{Catalog, blocking_members};
 use super::emptiness::{Checked, EmptinessCheck};
 use super::lease::SettingsLeases;
-use super::releases::{self, check_members_support, check_special_mode};
-use super::{exclusion, grouping, guard_rails, indexes};
+use super::{exclusion, indexes};
 use crate::dynamo::cluster::{
-    EarlierTwin, ExtraSettings, NodeContext, ProposalOutcome, ProposeError, SettingsUpdateError,
+    EarlierTwin, NodeContext, ProposalOutcome, ProposeError, SettingsChange, SettingsUpdateError,
 };
 use crate::features::cache::parse_settings;
 use crate::kv::admin::{BucketRules, BucketSpec, BucketValues, BucketView, GossipedSettings, Placement, Precondition};
@@ -26,6 +25,7 @@ use crate::platform::env::Bug;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::buckets::{BucketError, set_with_kind};
 use crate::protocol::ring::change::{SuccessorError, classify_successor};
+use crate::protocol::ring::grouping::with_delimiter;
 use crate::protocol::ring::{BucketKind, Layout};
 use crate::protocol::types::{Bucket, Mono};
 
@@ -248,15 +248,12 @@ impl BucketChanges {
         let is_as_taken = |current: Option<&GossipedSettings>| !names_state || current == own.as_ref();
         let defaults = self.catalog.default_rules();
 
-        let cache = Box::pin(check_cache_spec(node, bucket, spec, &before)).await?;
-        Box::pin(check_special_mode(node, bucket, spec, &before, left())).await?;
-        guard_rails::check_members(node, bucket, spec, &before, left()).await?;
-        grouping::check_members(node, bucket, spec, &before, left()).await?;
+        let cache = check_cache_spec(node, bucket, spec, &before)?;
 
         let emptiness = EmptinessCheck::new(node, bucket, spec.ignore_unreachable == Some(true), deadline);
         let make = |newest: &Layout| {
             guard.check(bucket, self.catalog.bucket_etag(bucket, newest.settings(bucket)).as_deref(), true)?;
-            next_layout(node, newest, bucket, spec, &defaults)
+            next_layout(newest, bucket, spec, &defaults)
         };
         let decided = self.propose_bucket_change(deadline, EarlierTwin::Wins, Some(&emptiness), make).await?;
         log_placement_warning(decided.as_ref(), bucket);
@@ -264,8 +261,8 @@ impl BucketChanges {
         let layout = decided.clone().map_or_else(|| node.newest_layout(), Ok)?;
         let chained = layout.settings(bucket);
         let values = spec.values(&defaults, chained.replicas_in(&layout))?;
-        let extra = ExtraSettings { cache: cache.as_ref(), guard_rails: Some(spec) };
-        let changed = node.buckets.change_all(bucket, chained.gossip_id(), &values, extra, is_as_taken, left());
+        let change = SettingsChange { values: &values, cache: cache.as_ref(), guard_rails: Some(spec) };
+        let changed = node.buckets.change(bucket, chained.gossip_id(), change, is_as_taken, left());
         let stored = changed.await.map_err(|unset| unconfirmed_error(&unset, decided.as_ref()))?;
         if let Some(lease) = lease {
             lease.confirm().await?;
@@ -304,7 +301,6 @@ impl BucketChanges {
 
 /// Returns the layout after `newest` in which `bucket` has the settings of `spec`, or `None` if it has them already.
 fn next_layout(
-    node: &NodeState,
     newest: &Layout,
     bucket: &Bucket,
     spec: &BucketSpec,
@@ -319,10 +315,6 @@ fn next_layout(
     let chained = after.settings(bucket);
     let values = spec.values(defaults, chained.replicas_in(after))?;
     let kept = chained.effective_n(after);
-    if let Some(setting) = spec.newer_setting(current)? {
-        // A node may have joined since the first check.
-        check_members_support(node, &setting, releases::SPECIAL_MODES, newest)?;
-    }
     if chained.kind() == BucketKind::Linearizable {
         let regions = after.regions().filter(|region| chained.n_in(region) > 0).count();
         check_majority_defaults(&values, kept, regions)?;
@@ -335,12 +327,13 @@ fn next_layout(
         );
         return Err(Error::bad_parameter(detail));
     }
-    spec.delimiter(current)?;
+    let delimiter = spec.delimiter(current)?;
 
     let Some(next) = next else { return Ok(None) };
     indexes::check_kind(&next, bucket)?;
-    exclusion::check_members(node, bucket, newest, &next)?;
-    grouping::apply(node, bucket, spec, newest, next).map(Some)
+    with_delimiter(next, bucket, delimiter)
+        .map(Some)
+        .map_err(|error| Error::refused(ErrorCode::Internal, error.to_string()))
 }
 
 /// Describes a failure to store the gossiped settings, after the layout `decided` has applied the others.

@@ -11,7 +11,7 @@ use crate::dynamo::cluster::{LayoutSnapshot, NodeContext};
 use crate::kv::{Error, ErrorCode};
 use crate::node::state::NodeState;
 use crate::protocol::ring::exclusion::{mark_empty, only_excludes};
-use crate::protocol::ring::{BucketSettings, Layout, LayoutError, Release};
+use crate::protocol::ring::{BucketSettings, Layout, LayoutError};
 use crate::protocol::types::{Bucket, Mono, StoreId};
 
 /// The result of a check that has not refused the change.
@@ -54,12 +54,10 @@ impl<'a> EmptinessCheck<'a> {
     fn can_open(&self, newest: &Layout, next: &Layout) -> bool {
         let settings = next.settings(self.bucket);
         let is_created = settings.is_configured() && !newest.settings(self.bucket).is_configured();
-        let releases = self.node.layout_manager.releases();
         is_created
             && !settings.kind().is_cache()
             && next.closed_partitions(Some(self.bucket)) > 0
             && self.node.fleet.as_ref().is_some_and(|fleet| !fleet.written_names().may_contain(self.bucket))
-            && newest.members().iter().all(|member| releases.of(newest, member.store) >= Some(Release::LOSS_SCOPES))
     }
 
     /// Fails if `next` would hide keys, or if too few members respond to rule that out.

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::releases::{self, check_members_support};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::kv::{Error, ErrorCode};
 use crate::node::state::NodeState;
@@ -16,20 +15,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Longest wait for the members to stop writing to an excluded region.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
-/// Checks that every member supports `only_listed_regions`, if `next` adds it.
-pub(super) fn check_members(node: &NodeState, bucket: &Bucket, newest: &Layout, next: &Layout) -> Result<(), Error> {
-    if next.settings(bucket).has_only_listed_regions() && !newest.settings(bucket).has_only_listed_regions() {
-        check_members_support(node, "only_listed_regions=true", releases::EXCLUDED_REGIONS, newest)?;
-    }
-    Ok(())
-}
-
 /// The way in which a change of replica counts can proceed if the bucket is empty.
 pub(super) enum Shortcut {
     /// The change copies as usual.
     None,
     Mark,
-    /// The mark is possible once an earlier change is complete, or every member's release is known.
+    /// The mark is possible once an earlier change is complete.
     MarkLater,
     /// The change would make a running move of partitions wait for an unavailable member, even with the mark.
     Blocked(Error),
@@ -69,12 +60,12 @@ impl Shortcut {
         } else {
             newest.grid().partitions().all(|partition| snapshot.chain.keeps_replicas(partition, Some(bucket)))
         };
-        let release = if excludes { releases::EXCLUDED_REGIONS } else { releases::EMPTY_BUCKET_MOVES };
-        match check_members_support(node, "", release, newest) {
-            Ok(()) if is_at_rest => Self::Mark,
-            Err(error) if error.code == ErrorCode::LayoutRefused => Self::None,
-            _ if is_stuck => Self::None,
-            _ => Self::MarkLater,
+        if is_at_rest {
+            Self::Mark
+        } else if is_stuck {
+            Self::None
+        } else {
+            Self::MarkLater
         }
     }
 }
@@ -123,7 +114,7 @@ pub(super) async fn wait_until_in_effect(
 
         let is_behind = |store| match view.confirmations_of(store) {
             _ if store == snapshot.me => snapshot.chain.live_from() < layout.version(),
-            Some(member) => up.has_working_disk(store) && !member.is_legacy && member.live_from < layout.version(),
+            Some(member) => up.has_working_disk(store) && member.live_from < layout.version(),
             None => false,
         };
         let behind = layout.members().iter().filter(|member| is_behind(member.store));

@@ -7,7 +7,6 @@ use prost::Message;
 
 use super::changes::bucket_error;
 use super::changes::settings_error;
-use super::releases::{RETRY_DELAY, check_members_support};
 use crate::dynamo::cluster::{EarlierTwin, NodeContext};
 use crate::dynamo::coordinator::IndexRead;
 use crate::dynamo::replica::{IndexPhase, LocalIndexes};
@@ -18,14 +17,12 @@ use crate::node::state::NodeState;
 use crate::platform::env::BoxFuture;
 use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::extension::Extension;
-use crate::protocol::index::{IndexVersion, check_name};
-use crate::protocol::ring::{Index, Layout, Release};
+use crate::protocol::index::check_name;
+use crate::protocol::ring::{Index, Layout};
 use crate::protocol::types::{Bucket, Mono, StoreId};
 
-const FEATURE: &str = "indexes";
 /// Time after which a silent member counts as unreachable.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-const RELEASE_WAIT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, PartialEq, Message)]
 struct ReportBuilds {
@@ -200,23 +197,6 @@ async fn propose(
     Ok(is_changed)
 }
 
-/// Waits briefly until every member has reported its release. A node that has just started knows only a lower bound.
-async fn wait_for_releases(node: &NodeState, layout: &Layout, timeout: Duration) {
-    let releases = node.layout_manager.releases();
-    let have_reported = || layout.members().iter().all(|member| releases.has_reported(member.store));
-    node.env.deadline_in(timeout.min(RELEASE_WAIT)).wait_until(RETRY_DELAY, have_reported).await;
-}
-
-/// Returns the newest version of an index that every member can maintain. Fails if `spec` would index nothing in it.
-fn version_for(node: &NodeState, layout: &Layout, spec: &IndexSpec) -> Result<IndexVersion, Error> {
-    check_members_support(node, FEATURE, Release::TRAILERS, layout)?;
-    match check_members_support(node, "* in the fields of an index", Release::INDEX_VERSION_2, layout) {
-        Ok(()) => Ok(IndexVersion::V2),
-        Err(error) if spec.has_wildcard() => Err(error),
-        Err(_) => Ok(IndexVersion::V1),
-    }
-}
-
 /// Refuses to give a bucket that has indexes a kind that cannot have them.
 pub(super) fn check_kind(next: &Layout, bucket: &Bucket) -> Result<(), Error> {
     let Some(Index { name, .. }) = next.indexes_of(bucket).next() else { return Ok(()) };
@@ -244,14 +224,8 @@ impl IndexKv for Node {
                 survey(node, &bucket, timeout).await?;
             }
 
-            let layout = node.newest_layout()?;
-            if layout.new_index(&bucket, &name, &spec)?.is_some() {
-                wait_for_releases(node, &layout, timeout / 2).await;
-            }
-
             let make = |newest: &Layout| {
                 let Some(index) = newest.new_index(&bucket, &name, &spec)? else { return Ok(None) };
-                let index = Index { version: version_for(node, newest, &spec)?, ..index };
                 newest.change_indexes(|all| all.push(index)).map(Some).map_err(|error| bucket_error(&error.into()))
             };
             propose(self, deadline, make).await

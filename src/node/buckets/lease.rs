@@ -14,7 +14,6 @@ use futures_util::{FutureExt as _, StreamExt as _};
 
 use super::changes::busy_error;
 use crate::dynamo::cluster::NodeContext;
-use crate::dynamo::peers::ExtensionError;
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{BoxFuture, Bug};
 use crate::platform::transport::messages::extension::Extension;
@@ -27,8 +26,6 @@ use crate::protocol::types::{Bucket, Mono, StoreId};
 /// Time after which another change may take a grant.
 const LEASE_TIME: Duration = Duration::from_secs(5);
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
-/// The grant of a member without leases.
-const UNCHECKED: u64 = 0;
 const CONFIRM_ATTEMPTS: usize = 3;
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(20), cap: Duration::from_secs(1) };
 
@@ -104,11 +101,7 @@ impl SettingsLeases {
             if store == this.context.replica.identity().store() {
                 return Some(this.answer(&request));
             }
-            match this.context.peers.send(store, &request, RPC_TIMEOUT).await {
-                // A release before 0.6.0 has no leases, and must not block changes during an upgrade.
-                Err(ExtensionError::Unsupported) => Some(LeaseReply { grant: Some(UNCHECKED) }),
-                reply => reply.ok(),
-            }
+            this.context.peers.send(store, &request, RPC_TIMEOUT).await.ok()
         })
     }
 
@@ -131,24 +124,19 @@ impl SettingsLeases {
         }
 
         let majority = replies.len() / 2 + 1;
-        let mut granted = 0;
         let mut refused = 0;
-        while granted < majority
+        while lease.grants.len() < majority
             && refused < majority
             && let Some((store, reply)) = replies.next().await
         {
             match reply.map(|reply| reply.grant) {
-                Some(Some(grant)) => {
-                    granted += usize::from(grant != UNCHECKED);
-                    lease.grants.push((store, grant));
-                }
+                Some(Some(grant)) => lease.grants.push((store, grant)),
                 Some(None) => refused += 1,
                 None => {}
             }
         }
 
-        // Members without leases count only if no other member objects.
-        (granted >= majority || refused == 0 && lease.grants.len() >= majority).then_some(lease)
+        if lease.grants.len() >= majority { Some(lease) } else { None }
     }
 }
 

@@ -47,6 +47,7 @@ pub(super) async fn list(
     Ok(PageDocument {
         bucket: bucket.to_string(),
         keys: keys.iter().map(KeyDocument::from).collect(),
+        folders: None,
         cursor,
         gaps,
         layout,

@@ -224,6 +224,7 @@ pub(super) async fn list(
     Ok(PageDocument {
         bucket: request.bucket,
         keys: objects.into_iter().filter(|(_, object)| object.is_live(now)).map(describe).collect(),
+        folders: None,
         cursor: last.map(|last| ListCursor(to_base64(&last))),
         gaps: gap.into_iter().collect(),
         layout: node.newest_layout()?.version(),

@@ -7,9 +7,8 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
 use crate::dynamo::cluster::{LayoutSnapshot, NodeContext, WriteFences};
-use crate::dynamo::peers::{Caller, ExtensionError};
+use crate::dynamo::peers::Caller;
 use crate::dynamo::replica::ReplicaError;
-use crate::platform::transport::messages::bucket_names::BucketNamesRequest;
 use crate::platform::transport::messages::extension::Extension;
 use crate::protocol::ring::Layout;
 use crate::protocol::types::{Bucket, StoreId};
@@ -186,16 +185,7 @@ impl Survey {
         if store == replica.identity().store() {
             return local_report(&self.context, &self.request, timeout).await;
         }
-        match peers.send(store, &self.request, timeout).await {
-            Ok(reply) => reply.report(),
-            // A release before 0.6.0 has no fences, but can tell what it stores.
-            Err(ExtensionError::Unsupported) => match peers.send(store, &BucketNamesRequest {}, timeout).await {
-                Ok(reply) if reply.names.contains(&self.request.bucket) => Report::HasValues,
-                Ok(reply) if reply.complete => Report::Empty,
-                _ => Report::Unknown,
-            },
-            Err(_) => Report::Unknown,
-        }
+        peers.send(store, &self.request, timeout).await.map_or(Report::Unknown, |reply| reply.report())
     }
 
     /// Leaves the fences until the next layout is decided. Call it before proposing one.

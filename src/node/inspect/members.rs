@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::inspector::Inspector;
 use crate::kv::admin::{Addresses, MemberView};
-use crate::kv::date;
+use crate::kv::wire::date;
 use crate::protocol::membership::degradation::Cause;
 use crate::protocol::ring::{Layout, Member};
 use crate::protocol::types::collect::CollectMap as _;
@@ -19,18 +19,7 @@ impl Inspector {
     /// Returns the admin address of each member whose address is known, by name.
     pub(crate) fn admin_addresses(&self) -> BTreeMap<String, String> {
         let Some(layout) = self.layout_manager.newest() else { return BTreeMap::new() };
-        let gossip = self.gossiper.snapshot();
-        let address = |member: &Member| {
-            // Earlier releases do not tell it, and their commands relied on this convention.
-            let software = gossip.of(member.node)?.software.as_deref()?;
-            if !["0.1.", "0.2.", "0.3."].iter().any(|old| software.starts_with(old)) {
-                return None;
-            }
-            let (host, port) = member.client_address.rsplit_once(':')?;
-            Some(format!("{host}:{}", port.parse::<u16>().ok()?.checked_add(1)?))
-        };
-
-        let known = |member: &Member| self.gossiper.admin_address_of(member.node).or_else(|| address(member));
+        let known = |member: &Member| self.gossiper.admin_address_of(member.node);
         layout.members().iter().filter_map(|member| Some((member.name.clone(), known(member)?))).collect_map()
     }
 

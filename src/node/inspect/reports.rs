@@ -50,7 +50,7 @@ impl Inspector {
             return NodeEntry { name, version: Some(env!("CARGO_PKG_VERSION").into()), report: Some(own_report()) };
         }
 
-        let reply = if peers.up().is_up(member.store) && peers.may_support::<ReportRequest>(member.store) {
+        let reply = if peers.up().is_up(member.store) {
             peers.send(member.store, &ReportRequest {}, timeout).await.ok()
         } else {
             None

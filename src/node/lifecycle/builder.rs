@@ -329,8 +329,7 @@ impl Builder {
     /// Enables fault injection through the admin API: cut links, slow disks, clock skew and crashes. For test clusters
     /// only. `host` kills and restarts nodes.
     #[must_use]
-    #[doc(hidden)]
-    pub fn fault_injection(mut self, host: Arc<dyn FaultHost>) -> Self {
+    pub(crate) fn fault_injection(mut self, host: Arc<dyn FaultHost>) -> Self {
         self.host = Some(host);
         self.flush_delay = Some(Arc::default());
         self

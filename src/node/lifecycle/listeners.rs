@@ -15,7 +15,7 @@ use crate::node::{Node, NodeServices, StartError};
 use crate::protocol::types::Setting;
 use crate::protocol::types::sync::Mutex;
 use crate::server::http::{
-    AdminToken, Api, ListenAddresses, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve_secured,
+    AdminToken, Api, ListenAddresses, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve,
 };
 use crate::server::listener::connections::Connections;
 use crate::server::listener::open_files::connections_beside;
@@ -98,7 +98,7 @@ impl BoundListeners {
             self.try_clone().inspect_err(|error| warn!(%error, "this node's listeners will not survive a rejoin")).ok()
         });
         let env = &state.env;
-        let metrics = node.metrics();
+        let metrics = &state.metrics;
         let cluster = &node.config().cluster;
         let max_value = node.config().node.max_value;
         let listeners = services.listeners.get_or_init(|| Listeners {
@@ -140,8 +140,10 @@ impl BoundListeners {
         ] {
             let Some(socket) = socket else { continue };
             let socket = TcpSocket::new(socket, env.clone());
+            #[cfg(feature = "tls")]
+            let socket = crate::server::http::with_tls(socket, &api);
             let stop = listeners.stop.clone();
-            listeners.tasks.spawn(serve_secured(socket, routes, connections, limits, Arc::clone(&api), stop));
+            listeners.tasks.spawn(serve(socket, routes, connections, limits, env.clone(), Arc::clone(metrics), stop));
         }
 
         #[cfg(feature = "redis")]

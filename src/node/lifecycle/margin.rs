@@ -36,7 +36,7 @@ impl Impairment {
         if snapshot.chain.removed_stores().contains(&store) {
             return Some(Self::Removed);
         }
-        let Some(flags) = up.get(store).filter(|peer| peer.up).map(|peer| peer.flags()) else {
+        let Some(flags) = up.get(store).filter(|peer| peer.up).map(|peer| peer.flags) else {
             return Some(Self::Down);
         };
 
@@ -45,8 +45,8 @@ impl Impairment {
             (flags.deletes_only, Self::DiskFull),
             (up.lacks_layout(store), Self::LacksLayout),
             (flags.draining, Self::Draining),
-            (flags.needs_recovery(), Self::Syncing),
-            (flags.blocks_writes(), Self::CannotCoordinate),
+            (flags.needs_recovery, Self::Syncing),
+            (flags.blocks_writes, Self::CannotCoordinate),
         ];
         let degraded = || up.degradation(store).map(Self::Degraded);
         flagged.into_iter().find_map(|(is_set, impairment)| is_set.then_some(impairment)).or_else(degraded)

@@ -11,7 +11,7 @@ use crate::protocol::types::ClusterId;
 
 /// Settings of a node's optional features, passed to [`Builder::options`](crate::Builder::options).
 ///
-/// Unlike [`Config`](crate::Config), this type can gain fields. Start from the default and assign to it.
+/// Start from the default and assign to it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct NodeOptions {
@@ -29,9 +29,6 @@ pub struct NodeOptions {
     pub staleness_sample: SampleRate,
     /// Write buffers, background threads and open files of the storage engine.
     pub resources: ResourceOptions,
-    /// The format version that an upgraded cluster starts once every member can read it (`cluster.min_format_version`).
-    /// That rules out a downgrade. The only value is 5, which compresses most data with zstd.
-    pub min_format_version: Option<u16>,
     /// Time after its start before which the first seed, or a node without seeds, creates no cluster. If all seeds have lost their data,
     /// this lets a surviving member connect and prevent a second cluster. The default is zero, `quorate server` uses two
     /// seconds, and a fleet ignores it.
@@ -62,9 +59,6 @@ impl NodeOptions {
         }
         if let Some((setting, problem)) = self.changes.problem().or_else(|| self.fleet.problem()) {
             return Err(ConfigError::new(setting, problem));
-        }
-        if let Some(version) = self.min_format_version.filter(|version| *version != 5) {
-            return Err(ConfigError::new("cluster.min_format_version", format!("must be 5, got {version}")));
         }
         self.resources.check()
     }

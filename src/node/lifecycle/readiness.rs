@@ -350,7 +350,7 @@ impl ReadinessMonitor {
             }
 
             // A process that cannot finish its startup answers heartbeats with this flag, but sends none.
-            if status.up && !status.flags().blocks_writes() {
+            if status.up && !status.flags.blocks_writes {
                 return Err(Obstacle::NotCounted(member.name.clone()));
             }
             if has_grace && now.since(status.since) < CONTACT_GRACE {
@@ -403,7 +403,7 @@ impl ReadinessMonitor {
         let up = self.node.peers.up();
         let oldest = &snapshot.chain.live()[0];
         let counts =
-            |store| store != snapshot.me && up.get(store).is_some_and(|peer| peer.up && !peer.flags().needs_recovery());
+            |store| store != snapshot.me && up.get(store).is_some_and(|peer| peer.up && !peer.flags.needs_recovery);
         let home = snapshot.region();
         let shortfalls = unavailable_partitions(oldest, counts);
         oldest.regions().any(|region| region == home)

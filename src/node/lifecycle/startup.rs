@@ -51,15 +51,13 @@ use crate::platform::metrics::Metrics;
 use crate::platform::security::Security;
 use crate::platform::storage::records::RecordCache;
 use crate::platform::storage::{Storage, StorageError};
-use crate::platform::transport::messages::PROTOCOL_WITH_SPANS;
-use crate::platform::transport::{Hello, Transport};
+use crate::platform::transport::handshake::PROTOCOLS;
+use crate::platform::transport::{Hello, RejectionCause, Transport};
 use crate::protocol::ring::bootstrap::BootstrapParams;
 use crate::protocol::ring::{BucketSettings, Grid, Member};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Setting, StoreId};
 
-/// The oldest and newest peer protocol versions that this build supports.
-const PROTOCOL: (u16, u16) = (1, PROTOCOL_WITH_SPANS);
 /// Maximum bytes that a hint needs besides its object: bucket, key, owner and dots.
 pub(super) const MAX_HINT_OVERHEAD: u64 = 2 << 10;
 
@@ -171,7 +169,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
         replaces: node_options.replaces_cluster,
     };
     let cluster_service =
-        ClusterService::with_fleet(&env, peers.clone(), layout_manager.clone(), options, memory, precautions);
+        ClusterService::new(&env, peers.clone(), layout_manager.clone(), options, memory, precautions);
 
     let data = Arc::new(DataService::new(coordinator.clone()));
     let buckets = BucketSettingsManager::load(&env, replica.clone(), peers.clone(), layout_manager.clone())?;
@@ -319,13 +317,16 @@ async fn join_and_serve(services: Arc<NodeServices>) {
 async fn wait_until_accepted(node: &NodeState, others: &[StoreId]) -> Result<(), ReplicaError> {
     let mut rejections = Rejections::new(node.env.clock.now());
     loop {
-        match node.peers.check_identity(others, rejections.reason_without_answers(node.env.clock.now())).await {
+        match node.peers.check_identity(others, rejections.without_answers(node.env.clock.now())).await {
             Ok(None) => break,
             Ok(Some(reason)) => {
                 rejections.record(&reason, node.env.clock.now());
                 // The conflict may be with this node's previous process, which its peers have not yet marked down.
                 node.replica.identity().block_writes(WriteBlockReason::Impostor);
-                node.layout_manager.set_join_state(JoinState::Waiting(format!("a member rejects this node: {reason}")));
+                node.layout_manager.set_join_state(JoinState::Waiting(match reason.cause {
+                    RejectionCause::OldRelease => reason.text,
+                    _ => format!("a member rejects this node: {reason}"),
+                }));
             }
             Err(ReplicaError::Overloaded) => {}
             Err(error) => return Err(error),
@@ -366,7 +367,7 @@ fn hello(config: &Config, is_fleet: bool, identity: &Identity) -> Hello {
         zone: node.zone.clone(),
         peer_address: node.peer_address.clone(),
         client_address: node.client_address.clone(),
-        protocol: PROTOCOL,
+        protocol: PROTOCOLS,
         settings: if is_fleet { super::fleet::settings_hash(config) } else { config.cluster_settings() },
         defaults: config.cluster_defaults(),
     }

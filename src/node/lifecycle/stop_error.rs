@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::platform::storage::StorageError;
 
-/// The reason that a node did not stop cleanly. It has stopped anyway. See [`Node::stop`](crate::Node::stop).
+/// The reason that a node did not stop cleanly. It has stopped anyway. See [`Node::shutdown`](crate::Node::shutdown).
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StopError {
@@ -34,15 +34,5 @@ impl Display for HandOverError {
             write!(f, " within {timeout:?}")?;
         }
         write!(f, ", so the fleet treats its stop as a crash: {}", self.cause)
-    }
-}
-
-impl StopError {
-    /// Converts to the type that `shutdown` was released with.
-    pub(crate) fn into_storage_error(self) -> StorageError {
-        match self {
-            Self::HandOver(error) => StorageError::Io(error.to_string()),
-            Self::Storage(error) => error,
-        }
     }
 }

@@ -70,9 +70,7 @@ impl Workers {
         env.tasks.spawn(async move { shared.feeds.trim_logs(|| shared.options.load().changes.clone()).await });
         repair::spawn_compaction(&context, worker_registry);
         repair::spawn_indexing(&context, worker_registry);
-        if node.options.load().min_format_version.is_some() {
-            env.tasks.spawn(start_format_5(layout_manager.clone()));
-        }
+        env.tasks.spawn(start_format_5(layout_manager.clone()));
 
         let snapshots = Snapshots::spawn(&context);
         let joiners = node.cluster_service.joiners().clone();

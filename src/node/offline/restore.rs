@@ -22,8 +22,6 @@ use crate::protocol::ring::{ChainError, Layout, Member};
 use crate::protocol::snapshot::{Manifest, ManifestError};
 use crate::protocol::types::ClusterId;
 
-pub use crate::node::compat::restore_aliases::*;
-
 /// Subdirectory in which the store is assembled during a restore.
 const STAGING_DIR: &str = "restoring";
 /// Entries that a data directory may contain and still count as empty.

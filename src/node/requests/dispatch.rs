@@ -22,18 +22,17 @@ use crate::features::cache::Source;
 use crate::features::feed::FeedHost;
 use crate::kv::cache::{CacheRead, OnMiss, not_a_cache_error};
 use crate::kv::mergeable::not_mergeable_error;
-use crate::kv::{ChangeOptions, ChangePage, Error, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
+use crate::kv::{ChangeOptions, ChangePage, Error, ErrorCode, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
 use crate::kv::{Outcome, Patch};
 use crate::node::buckets::catalog::Catalog;
 use crate::node::buckets::changes::BucketChanges;
 use crate::node::buckets::confirmation;
 use crate::node::buckets::locks::LockSupport;
-use crate::node::buckets::releases;
 use crate::node::state::NodeState;
 use crate::platform::env::BoxFuture;
 use crate::platform::request::{Metering, RequestContext, are_spans_enabled};
 use crate::protocol::causality::ExpiryChange;
-use crate::protocol::ring::{BucketKind, Release};
+use crate::protocol::ring::BucketKind;
 use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Bucket, ObjectId};
 
@@ -192,9 +191,14 @@ impl Requests {
             return Err(not_a_cache_error(&request.id.bucket));
         }
 
-        if request.is_touch() {
-            releases::check_no_member_is_older(&self.node, "touch", Release::TOUCH)?;
+        // A member of the previous release would pass the touch on, and an older one would keep both expiries.
+        if request.is_touch()
+            && let Some(member) = self.node.gossiper.too_old_member()
+        {
+            let detail = format!("{member} runs a release without touch; upgrade or remove that member first");
+            return Err(Error::refused(ErrorCode::LayoutRefused, detail));
         }
+
         let needs_cached_entry = self.needs_cached_entry(&request)?;
 
         // In a linearizable bucket, this node may have made the earlier attempt itself.

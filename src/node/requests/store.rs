@@ -13,12 +13,10 @@ use crate::kv::{
     requested_lifetime, views,
 };
 use crate::node::buckets::catalog::Catalog;
-use crate::node::buckets::releases;
 use crate::node::state::NodeState;
 use crate::protocol::causality::{ExpiryChange, Object, Payload, Supersedes, TokenKeys};
 use crate::protocol::pacing::Sampler;
 use crate::protocol::quorum::{Explain, Level};
-use crate::protocol::ring::Release;
 use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{ObjectId, Trace};
 
@@ -124,8 +122,7 @@ impl StoreRequests {
             return requested;
         }
 
-        let is_supported = releases::check_no_member_is_older(&self.node, "touch", Release::TOUCH).is_ok();
-        if sloppy || w == Level::Any || !is_supported {
+        if sloppy || w == Level::Any {
             ExpiryChange::Replace
         } else if request.expires_at.is_some() {
             ExpiryChange::Refresh

@@ -1,8 +1,7 @@
 //! Bugs that a simulation can inject to show that its checkers detect them.
 //!
 //! A test passes one constant to [`Buggify::breaking`](super::Buggify::breaking), and the affected code asks
-//! [`Buggify::breaks`](super::Buggify::breaks). Production nodes enable none. The string values are opaque keys that
-//! released programs may pass, so they must not change. Add new bugs to `env::unstable`.
+//! `Buggify::breaks`. Production nodes enable none. Add new bugs to `env::unstable`.
 
 // Quorums during layout changes
 
@@ -98,7 +97,7 @@ pub const SKIP_HINT_REPLAY: &str = "hints are replayed";
 /// Hints for a former owner are not redirected to the current owners.
 pub const KEEP_HINTS_FOR_FORMER_OWNER: &str = "what an owner owns no more is not kept for it";
 /// Data of a partition that is no longer owned is sent under the current GC epoch.
-pub const REPLAY_UNOWNED_DATA_AT_CURRENT_EPOCH: &str = "what is left over is sent as what it remembers";
+pub(crate) const REPLAY_UNOWNED_DATA_AT_CURRENT_EPOCH: &str = "what is left over is sent as what it remembers";
 /// A hint that both stores an object and refers to the local copy sends only the former.
 pub const REPLAY_OMITS_LOCAL_OBJECT: &str = "what was noted beside what is kept is sent";
 /// A quorum-counted hint is deleted before its target has flushed the write.
@@ -108,7 +107,7 @@ pub const HINT_REMOVED_STORES: &str = "who has ended is left no hints";
 /// A fallback with a full hint store acknowledges a write that it dropped.
 pub const ACK_DROPPED_HINT: &str = "what is owed is refused at the limit";
 /// An unreadable hint is treated as absent.
-pub const OVERWRITE_UNREADABLE_HINT: &str = "a hint that cannot be read stays";
+pub(crate) const OVERWRITE_UNREADABLE_HINT: &str = "a hint that cannot be read stays";
 /// An acknowledgement deletes a hint that changed after it was sent.
 pub const ACK_DELETES_NEWER_HINT: &str = "an acknowledgement ends only the revision it answers";
 /// A node leaves before delivering its quorum-counted hints.
@@ -209,11 +208,11 @@ pub const IGNORE_ROLLBACK_PROOF: &str = "a proof of a rollback is acted upon";
 /// A rolled-back node acts as a fallback before recovering its GC state.
 pub const ROLLED_BACK_NODE_ACTS_AS_FALLBACK: &str = "who forgot its promises stands in for nobody";
 /// A replica that missed a GC round adopts newer GC state and keeps its old data.
-pub const STALE_REPLICA_ADOPTS_GC_STATE: &str = "who is behind does not learn";
+pub(crate) const STALE_REPLICA_ADOPTS_GC_STATE: &str = "who is behind does not learn";
 /// Data merged before a partition reset still counts as recovered.
-pub const RESET_KEEPS_RECOVERY_PROGRESS: &str = "who starts over is marked once more";
+pub(crate) const RESET_KEEPS_RECOVERY_PROGRESS: &str = "who starts over is marked once more";
 /// A replica accepts objects from sealed epochs during a partition reset.
-pub const RESET_ACCEPTS_SEALED_EPOCHS: &str = "who starts over refuses first what was collected";
+pub(crate) const RESET_ACCEPTS_SEALED_EPOCHS: &str = "who starts over refuses first what was collected";
 
 // Readiness and shutdown
 
@@ -228,16 +227,16 @@ pub const READY_WHILE_REBUILDING: &str = "ready while rebuilding";
 /// A new node is ready before it can vote on layouts.
 pub const READY_BEFORE_VOTING: &str = "ready before voting";
 /// A new node is ready while the layout that makes it a voter is incomplete.
-pub const READY_DURING_FOLLOW_UP: &str = "ready during follow-up";
+pub(crate) const READY_DURING_FOLLOW_UP: &str = "ready during follow-up";
 /// A node stops while its peers still forward writes to it.
 pub const STOP_WITHOUT_NOTICE: &str = "stop without notice";
 
 // Tombstone GC
 
 /// A read merges replies from before and after an epoch was sealed.
-pub const READ_SPANS_SEAL: &str = "a read across a seal is begun again";
+pub(crate) const READ_SPANS_SEAL: &str = "a read across a seal is begun again";
 /// Recovery merges data from before and after an epoch was sealed.
-pub const RECOVERY_SPANS_SEAL: &str = "a merge across a seal is begun again";
+pub(crate) const RECOVERY_SPANS_SEAL: &str = "a merge across a seal is begun again";
 /// An epoch is sealed while its hints are undelivered.
 pub const SEAL_WITHOUT_HINT_DRAIN: &str = "hints are drained before a seal";
 /// A new owner does not adopt the partition's GC state.
@@ -245,12 +244,12 @@ pub const NEW_OWNER_SKIPS_GC_STATE: &str = "a store that gains a partition learn
 /// Dropping a key does not raise the GC watermark.
 pub const DROP_KEEPS_WATERMARK: &str = "a drop raises the floor";
 /// A replica seals a round without checking that it still stores the listed tombstones.
-pub const SEAL_WITHOUT_VERIFYING: &str = "what is sealed is held";
+pub(crate) const SEAL_WITHOUT_VERIFYING: &str = "what is sealed is held";
 /// A replica acknowledges a GC step without flushing it.
 pub const GC_STEP_SKIPS_FLUSH: &str = "a round's step is flushed";
 /// A replica agrees to prune a version vector entry that it has not superseded.
 pub const PRUNE_UNCOVERED_ENTRY: &str = "who retires an entry covers it";
 /// A node accepts a hint from an epoch that it has already drained.
-pub const ACCEPT_HINT_AFTER_DRAIN: &str = "a drained holder takes no older hint";
+pub(crate) const ACCEPT_HINT_AFTER_DRAIN: &str = "a drained holder takes no older hint";
 /// A replica accepts an object that was read in a sealed epoch.
 pub const ACCEPT_SEALED_EPOCH: &str = "what was read under a sealed epoch is refused";

@@ -12,10 +12,7 @@ pub(crate) mod join;
 pub(crate) mod ordered;
 mod pages;
 pub mod rare_paths;
-#[cfg(feature = "unstable")]
 pub mod unstable;
-#[cfg(not(feature = "unstable"))]
-pub(crate) mod unstable;
 
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -222,7 +219,7 @@ type BuggifyFn = Arc<dyn Fn(&'static str) -> bool + Send + Sync>;
 
 /// Switches that force rare code paths in simulations. They are off by default, and then consume no randomness.
 ///
-/// Rare paths preserve all guarantees. [`Buggify::breaks`] instead injects a deliberate bug, so that a simulation can
+/// Rare paths preserve all guarantees. `Buggify::breaks` instead injects a deliberate bug, so that a simulation can
 /// show that a rule is necessary. It covers the rules on version assignment and live layouts that cannot be violated
 /// through the injected clock, storage or transport.
 #[derive(Clone, Default)]
@@ -259,7 +256,7 @@ impl Buggify {
     /// Returns whether the injected bug that violates `rule` is enabled.
     #[inline]
     #[must_use]
-    pub fn breaks(&self, rule: &'static str) -> bool {
+    pub(crate) fn breaks(&self, rule: &'static str) -> bool {
         self.broken == Some(rule)
     }
 
@@ -328,7 +325,7 @@ impl Env {
 }
 
 /// A clock with an adjustable wall-clock offset, for fault injection.
-pub struct SkewedClock {
+pub(crate) struct SkewedClock {
     inner: Arc<dyn Clock>,
     ahead_ms: AtomicI64,
 }
@@ -336,18 +333,18 @@ pub struct SkewedClock {
 impl SkewedClock {
     /// Wraps `inner` with an offset of zero.
     #[must_use]
-    pub fn new(inner: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(inner: Arc<dyn Clock>) -> Self {
         Self { inner, ahead_ms: AtomicI64::new(0) }
     }
 
     /// Sets the offset in milliseconds. A negative value puts the clock behind.
-    pub fn set_ahead(&self, ms: i64) {
+    pub(crate) fn set_ahead(&self, ms: i64) {
         self.ahead_ms.store(ms, Ordering::Relaxed);
     }
 
     /// Returns the offset in milliseconds.
     #[must_use]
-    pub fn ahead(&self) -> i64 {
+    pub(crate) fn ahead(&self) -> i64 {
         self.ahead_ms.load(Ordering::Relaxed)
     }
 }
@@ -368,7 +365,7 @@ impl Clock for SkewedClock {
 
 /// The operating system's clocks.
 #[derive(Debug)]
-pub struct SystemClock {
+pub(crate) struct SystemClock {
     origin: std::time::Instant,
 }
 

@@ -1,24 +1,22 @@
 //! Legal but rare code paths that a simulation can force through [`Buggify::at`](super::Buggify::at).
-//!
-//! The string values are opaque keys that released programs may pass, so they must not change.
 
 /// The coordinator's commit is delayed, so replicas learn a dot that it may still lose.
-pub const DELAY_LOCAL_COMMIT: &str = "commit lags behind the mint";
+pub(crate) const DELAY_LOCAL_COMMIT: &str = "commit lags behind the mint";
 /// A storage thread takes one operation at a time.
-pub const SINGLE_OPERATION_BATCH: &str = "a batch of one";
+pub(crate) const SINGLE_OPERATION_BATCH: &str = "a batch of one";
 /// A write is rejected before it gets a dot, or a replica's reply does not count towards the quorum.
-pub const STORAGE_QUEUE_FULL: &str = "a storage queue is full";
+pub(crate) const STORAGE_QUEUE_FULL: &str = "a storage queue is full";
 /// A read misses the cache and is queued.
-pub const RECORD_CACHE_MISS: &str = "a record is not in memory";
+pub(crate) const RECORD_CACHE_MISS: &str = "a record is not in memory";
 /// An owner forwards a request that it could coordinate itself.
-pub const OWNER_FORWARDS: &str = "an owner hands over";
+pub(crate) const OWNER_FORWARDS: &str = "an owner hands over";
 /// A replica answers a digest read with its object although the digests match.
-pub const IGNORE_MATCHING_DIGEST: &str = "sent whole though it is the same";
+pub(crate) const IGNORE_MATCHING_DIGEST: &str = "sent whole though it is the same";
 /// An ack arrives long after the coordinator has responded or timed out.
-pub const LATE_ACK: &str = "acknowledged late";
+pub(crate) const LATE_ACK: &str = "acknowledged late";
 /// A write goes to only W owners at first.
-pub const STAGGER_REPLICA_WRITES: &str = "only W owners are written to at once";
+pub(crate) const STAGGER_REPLICA_WRITES: &str = "only W owners are written to at once";
 /// The budget for hedged reads is exhausted. Decided once, at the start of a process.
-pub const NO_HEDGE_BUDGET: &str = "hedges run out";
+pub(crate) const NO_HEDGE_BUDGET: &str = "hedges run out";
 /// An operation in a linearizable bucket goes to a random owner instead of the first.
 pub const RIVAL_PROPOSER: &str = "a rival proposes";

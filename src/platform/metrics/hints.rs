@@ -31,7 +31,7 @@ pub enum HintDropReason {
 impl HintDropReason {
     /// Returns whether the drop can leave a replica without a write that it needs.
     #[must_use]
-    pub const fn is_missed(self) -> bool {
+    pub(crate) const fn is_missed(self) -> bool {
         !matches!(self, Self::Purged)
     }
 }

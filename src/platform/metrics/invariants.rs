@@ -15,7 +15,7 @@ group! {
 /// A failed check of the named invariant of `docs/internals/algorithm.md`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[error("the safety check {0} failed; this is a bug, please report it")]
-pub(crate) struct Breach(&'static str);
+pub struct Breach(&'static str);
 
 impl InvariantMetrics {
     /// Logs and counts a breach. The caller must refuse its operation. A simulation stops here instead, because it

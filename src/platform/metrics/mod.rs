@@ -16,17 +16,19 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Metric, Registry};
 
 pub(crate) use buckets::{BucketMetrics, LATENCY_CLASSES, RequestTotals};
-pub use compat::*;
-pub use groups::{
-    CollectMetrics, GossipMetrics, LayoutMetrics, ListMetrics, PeerMetrics, QuorumMetrics, RepairMetrics,
-    ReplicaMetrics, ScrubMetrics, SnapshotMetrics, TransportMetrics,
+pub use groups::RepairMetrics;
+pub(crate) use groups::{
+    CollectMetrics, GossipMetrics, LayoutMetrics, ListMetrics, PeerMetrics, QuorumMetrics, ReplicaMetrics,
+    ScrubMetrics, SnapshotMetrics, TransportMetrics,
 };
-pub use hints::{HintDropReason, HintMetrics};
+pub use hints::HintDropReason;
+pub(crate) use hints::HintMetrics;
 pub(crate) use invariants::Breach;
 pub(crate) use process::process_bytes;
-pub use requests::{HttpMetrics, OperationMetrics, OutcomeLabel, SessionMetrics};
-pub use store::StoreMetrics;
-pub use text::to_prometheus_text;
+pub use requests::OutcomeLabel;
+pub(crate) use requests::{HttpMetrics, OperationMetrics, SessionMetrics};
+pub(crate) use store::StoreMetrics;
+pub(crate) use text::to_prometheus_text;
 
 mod atomic;
 mod backups;
@@ -34,7 +36,6 @@ mod buckets;
 mod cache;
 mod changes;
 mod collections;
-mod compat;
 mod degradation;
 mod fleet;
 mod groups;
@@ -213,7 +214,7 @@ impl Metrics {
 }
 
 /// Sets a counter to a total maintained by another module.
-pub fn set_counter(counter: &Counter, total: u64) {
+pub(crate) fn set_counter(counter: &Counter, total: u64) {
     counter.inner().store(total, Ordering::Relaxed);
 }
 

@@ -117,7 +117,7 @@ impl OperationMetrics {
     }
 
     /// Counts a request rejected before its consistency level was parsed. No latency is recorded.
-    pub fn record_early_rejection(&self) {
+    pub(crate) fn record_early_rejection(&self) {
         self.unread.inc();
     }
 

@@ -61,7 +61,7 @@ impl StoreMetrics {
     }
 
     /// Sets the per-bucket sizes and removes the series of buckets that are no longer listed.
-    pub fn set_buckets(&self, sizes: &[(&str, u64)]) {
+    pub(crate) fn set_buckets(&self, sizes: &[(&str, u64)]) {
         let labels = |bucket: &str| BucketLabels { bucket: bucket.to_owned() };
         let mut named = self.named.lock();
         let now: BTreeSet<String> = sizes.iter().map(|(bucket, _)| (*bucket).to_owned()).collect();

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 ///
 /// In that format a counter's metadata uses its full `_total` name, and an `info` metric is a gauge with value 1.
 #[must_use]
-pub fn to_prometheus_text(open_metrics: &str) -> String {
+pub(crate) fn to_prometheus_text(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len() + 2048);
     let mut description = "";
     for line in open_metrics.lines() {

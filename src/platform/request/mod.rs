@@ -1,6 +1,6 @@
 //! The context of the client request that a task serves: the client, the trace and the steps taken so far.
 //!
-//! The options of a request are released types that cannot gain fields, so this travels in a task-local variable. A
+//! Every layer adds steps to it and few read it, so it travels in a task-local variable. A
 //! spawned task has no context unless it is given one.
 //!
 //! `dynamo::peers::trace` carries a trace to peers, `cli::daemon::traces` exports it, and `server::http::explain`

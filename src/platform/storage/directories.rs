@@ -20,16 +20,14 @@ use bytes::Bytes;
 
 use super::{CopyFile, CopySize, StorageError, file_steps};
 
-pub use crate::platform::storage::compat::directories_aliases::*;
-
 /// Subdirectory that contains the store's files.
 pub const STORE: &str = "store";
 /// Subdirectory with a complete salvaged store that has not yet replaced [`STORE`].
 pub(crate) const SALVAGED: &str = "store.salvaged";
 /// Name of a copy's checksum file.
-pub const SUMS: &str = "SUMS";
+pub(crate) const SUMS: &str = "SUMS";
 /// Name of a copy's manifest file.
-pub const NOTE: &str = "snapshot.json";
+pub(crate) const NOTE: &str = "snapshot.json";
 
 /// Directory name prefix of an incomplete copy.
 const PARTIAL_PREFIX: &str = ".part-";
@@ -38,7 +36,7 @@ const STAGED_PREFIX: &str = ".staged-";
 
 /// The directories of a store's copies.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Directories {
+pub(crate) struct Directories {
     root: PathBuf,
     /// A directory on the store's file system.
     staging: Option<PathBuf>,
@@ -82,7 +80,7 @@ pub(crate) fn finish_salvage(data_dir: &Path) -> Result<bool, StorageError> {
 impl Directories {
     /// Manages copies under `root`, which is created with the first copy.
     #[must_use]
-    pub const fn new(root: PathBuf) -> Self {
+    pub(crate) const fn new(root: PathBuf) -> Self {
         Self { root, staging: None }
     }
 
@@ -112,7 +110,7 @@ impl Directories {
 
     /// Returns the directory of a copy, complete or not.
     #[must_use]
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         let part = self.partial_path(name);
         if part.exists() { part } else { self.root.join(name) }
     }

@@ -42,70 +42,36 @@ pub trait Maintenance {
 
     /// Returns the estimated bytes of deleted data, and does a part of [`Maintenance::check`]. It is called every few
     /// seconds, so its cost should not grow with the store.
-    #[doc(hidden)]
-    fn poll_garbage(&self) -> Result<u64, StorageError> {
-        self.check().map(|()| self.usage().garbage)
-    }
+    fn poll_garbage(&self) -> Result<u64, StorageError>;
 
     /// Plans a compaction of the ranges with enough deleted data, if there are any.
-    #[doc(hidden)]
-    fn plan_compaction(&self, urgency: Urgency) -> Result<Option<CompactionPlan>, StorageError> {
-        let usage = self.usage();
-        if !usage.is_worth_compacting(urgency) {
-            return Ok(None);
-        }
-        Ok(Some(CompactionPlan { steps: self.begin_compaction()?, usage }))
-    }
+    fn plan_compaction(&self, urgency: Urgency) -> Result<Option<CompactionPlan>, StorageError>;
 
     /// Plans a compaction of the deleted keys that have slowed scans down since the last call. It needs no flush first.
-    #[doc(hidden)]
-    fn plan_for_scans(&self) -> Option<CompactionPlan> {
-        None
-    }
+    fn plan_for_scans(&self) -> Option<CompactionPlan>;
 
     /// Returns whether bulk writes should wait for compaction, because the store would soon stop all writes. Does not block.
-    #[doc(hidden)]
-    fn is_compaction_behind(&self) -> bool {
-        false
-    }
+    fn is_compaction_behind(&self) -> bool;
 
     /// Compresses the last level with zstd until the store is closed. Releases before 0.6.0 may be unable to read that.
-    #[doc(hidden)]
-    fn enable_zstd(&self) -> Result<(), StorageError> {
-        Ok(())
-    }
+    fn enable_zstd(&self) -> Result<(), StorageError>;
 
     /// Returns whether the store takes table files now. Does not block.
-    #[doc(hidden)]
-    fn can_ingest(&self) -> bool {
-        false
-    }
+    fn can_ingest(&self) -> bool;
 
     /// Starts a table file, which is removed when it is dropped.
-    #[doc(hidden)]
-    fn create_table(&self, keyspace: Keyspace) -> Result<Box<dyn TableFile>, StorageError> {
-        Err(StorageError::Io(format!("this store has no table files for {}", keyspace.name())))
-    }
+    fn create_table(&self, keyspace: Keyspace) -> Result<Box<dyn TableFile>, StorageError>;
 
     /// Moves a finished table file into the store, durably and atomically. Its entries replace the store's. No other
     /// thread may write in the file's range during the call.
-    #[doc(hidden)]
-    fn ingest(&self, keyspace: Keyspace, file: &Path) -> Result<(), StorageError> {
-        Err(StorageError::Io(format!("this store cannot add {} to {}", file.display(), keyspace.name())))
-    }
+    fn ingest(&self, keyspace: Keyspace, file: &Path) -> Result<(), StorageError>;
 
     /// Makes a commit on a full disk wait for space instead of failing, and counts it in `waiters` meanwhile. `None`
     /// ends that, also for the commits that are waiting. Does not block.
-    #[doc(hidden)]
-    fn wait_for_space(&self, waiters: Option<Arc<AtomicUsize>>) {
-        let _ = waiters;
-    }
+    fn wait_for_space(&self, waiters: Option<Arc<AtomicUsize>>);
 
     /// Returns whether the store has stopped its writes for a cause that reopening it now ends, with no commit lost.
-    #[doc(hidden)]
-    fn recovers_by_reopening(&self) -> bool {
-        false
-    }
+    fn recovers_by_reopening(&self) -> bool;
 }
 
 /// A table file that is not yet part of its store.

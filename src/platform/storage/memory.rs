@@ -31,8 +31,6 @@ use crate::platform::env::Entropy;
 use image::{Event, Image};
 use scan::{MemoryScan, Snapshots};
 
-pub use crate::platform::storage::compat::memory_aliases::*;
-
 /// Number of unsynced batches the simulated OS buffers before it writes back the oldest.
 const WRITE_BACK: usize = 4096;
 

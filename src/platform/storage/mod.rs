@@ -14,7 +14,6 @@ use thiserror::Error;
 
 use crate::protocol::types::Digest;
 
-mod compat;
 mod copies;
 #[cfg(feature = "rocksdb")]
 pub mod directories;
@@ -29,13 +28,10 @@ pub mod records;
 pub mod rocks;
 mod wrapper;
 
-pub use copies::{Copies, CopyFile, CopySize};
+pub use copies::Copies;
+pub(crate) use copies::{CopyFile, CopySize};
 pub(crate) use maintenance::COMPACTION_INPUT;
-#[doc(hidden)]
-pub use maintenance::{CompactionPlan, TableFile, Urgency};
-pub use maintenance::{CompactionStep, Maintenance, Usage};
-
-pub use compat::*;
+pub use maintenance::{CompactionPlan, CompactionStep, Maintenance, TableFile, Urgency, Usage};
 
 /// One of the store's ordered maps (a column family in RocksDB).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -206,7 +202,6 @@ pub trait Storage: Send + Sync + 'static {
     }
 
     /// Like [`Storage::get_cached`] for a record. Also returns its digest if that is known without hashing.
-    #[doc(hidden)]
     fn get_cached_record(&self, key: &[u8]) -> Option<Result<Option<Record>, StorageError>> {
         Some(self.get_cached(Keyspace::Objects, key)?.map(|found| found.map(|record| (record, None))))
     }
@@ -224,7 +219,6 @@ pub trait Storage: Send + Sync + 'static {
     }
 
     /// Scans a few records that clients are likely to read again, so that they are worth caching.
-    #[doc(hidden)]
     fn scan_records(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, reverse: bool) -> ScanEntries<'_> {
         if reverse { self.scan_reverse(Keyspace::Objects, from, to) } else { self.scan(Keyspace::Objects, from, to) }
     }
@@ -237,7 +231,6 @@ pub trait Storage: Send + Sync + 'static {
     /// empty. No other thread may write in the ranges during the call.
     ///
     /// The default implementation scans the ranges, and commits nothing if that fails.
-    #[doc(hidden)]
     fn commit_with_range_deletes(
         &self,
         ranges: &[(Keyspace, Bytes, Bytes)],
@@ -263,7 +256,6 @@ pub trait Storage: Send + Sync + 'static {
     }
 
     /// Returns whether [`Storage::space`] describes a memory limit. That call then never blocks on I/O.
-    #[doc(hidden)]
     fn has_memory_limit(&self) -> bool {
         false
     }
@@ -302,7 +294,6 @@ pub trait Storage: Send + Sync + 'static {
     }
 
     /// Returns the virtual time that a simulated disk takes for the reads of one batch.
-    #[doc(hidden)]
     fn simulated_read_time(&self) -> std::time::Duration {
         std::time::Duration::ZERO
     }

@@ -5,7 +5,7 @@
 //! Faults behave like a real network: a lost request is not handled, and a lost reply makes the caller time out.
 //!
 //! **Held requests** ([`LinkFault::hold`]) reproduce stale writes. The caller times out, and the request is delivered
-//! after newer ones, on [`FaultyTransport::release`] or when the fault is cleared. Requests beyond [`MAX_HELD`] per
+//! after newer ones, on [`FaultyTransport::release`] or when the fault is cleared. Requests beyond `MAX_HELD` per
 //! peer are dropped.
 //!
 //! Randomness comes from [`Env::entropy`] and time from [`Env::clock`], so a seeded run is deterministic.
@@ -25,10 +25,8 @@ use crate::platform::env::{BoxFuture, Env};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{StoreId, Wall, whole_micros};
 
-pub use crate::platform::transport::compat::faults_aliases::*;
-
 /// Maximum number of requests held back per peer.
-pub const MAX_HELD: usize = 64;
+pub(crate) const MAX_HELD: usize = 64;
 /// Time for which a dropped inbound request occupies its slot if it has no deadline.
 const DEFAULT_DROP_DELAY: Duration = Duration::from_secs(1);
 
@@ -112,7 +110,7 @@ impl FaultyTransport {
     }
 
     /// Delays calls to `address` by `round_trip`. This is not listed or healed as a fault.
-    pub fn set_round_trip(&self, address: &str, round_trip: Duration) {
+    pub(crate) fn set_round_trip(&self, address: &str, round_trip: Duration) {
         self.shared.rules().latencies.insert(address.to_owned(), round_trip / 2);
     }
 
@@ -309,10 +307,6 @@ impl Handler for Inbound {
 
     fn member_since(&self) -> Option<Wall> {
         self.handler.member_since()
-    }
-
-    fn overhear_member(&self, foreign_node: &ForeignNode, member_since: Option<Wall>) {
-        self.handler.overhear_member(foreign_node, member_since);
     }
 
     fn handle(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply> {

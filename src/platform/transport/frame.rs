@@ -10,7 +10,7 @@
 //! would desynchronize the stream. TCP's 16-bit checksum misses too many errors at scale.
 //!
 //! **Fragmentation.** A message longer than [`FRAGMENT_LEN`] is sent as several frames with the same kind and ID, with
-//! [`MORE`] set on all but the last. Other frames may be interleaved, so a 4 MiB object does not block a heartbeat.
+//! `MORE` set on all but the last. Other frames may be interleaved, so a 4 MiB object does not block a heartbeat.
 //! Only one message is fragmented at a time, so a receiver buffers at most one partial message.
 //!
 //! **Limits.** Buffers grow as bytes arrive and are never sized from a length field. An oversized frame is rejected
@@ -21,8 +21,6 @@
 use bytes::{Buf, Bytes, BytesMut};
 use thiserror::Error;
 
-pub use crate::platform::transport::compat::frame_aliases::*;
-
 /// Length of a frame header in bytes.
 pub const HEADER_LEN: usize = 18;
 /// Maximum body length before the peer is authenticated.
@@ -30,7 +28,7 @@ pub const UNAUTHENTICATED_CAP: usize = 4096;
 /// Maximum body length sent in one frame. Longer messages are fragmented.
 pub const FRAGMENT_LEN: usize = 256 * 1024;
 /// Flag that marks a message as continued in a later frame with the same kind and ID.
-pub const MORE: u8 = 1;
+pub(crate) const MORE: u8 = 1;
 
 /// Frame type. Discriminants are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

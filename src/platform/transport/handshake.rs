@@ -32,20 +32,55 @@ use prost::Message;
 use thiserror::Error;
 
 use super::frame::{FrameKind, UNAUTHENTICATED_CAP};
-use super::{ForeignNode, Hello};
+use super::{ForeignNode, Handler, Hello, Rejection, RejectionCause};
+use crate::protocol::ring::Release;
 use crate::protocol::types::secret::{FORMS, accepted_forms};
 use crate::protocol::types::{ClusterId, Incarnation, NodeId, StoreId, Wall};
 
-pub use crate::platform::transport::compat::handshake_aliases::*;
-
 /// First bytes of every hello.
-pub const MAGIC: &[u8; 8] = b"quorate\0";
+pub(crate) const MAGIC: &[u8; 8] = b"quorate\0";
 /// Maximum number of bytes kept of a peer's refusal text.
 const MAX_REFUSAL: usize = 512;
-/// The message size limit of a peer whose hello states none, as in releases up to 0.4.0.
-const UNSTATED_MAX_MESSAGE: usize = 64 << 20;
 const KEY_CONTEXT: &str = "quorate 2026-11 peer handshake v1";
 const NO_SECRET: &[u8] = b"";
+
+/// The protocol version of the previous release. Releases 0.5.0 to 0.7.0 offer it too, which `tcp::release_gate` detects.
+pub const PREVIOUS_PROTOCOL: u16 = 2;
+/// The oldest and newest protocol versions that this build offers.
+pub const PROTOCOLS: (u16, u16) = (PREVIOUS_PROTOCOL, 3);
+
+/// A refusal crosses the wire as text alone, so every release uses these phrases for the causes that a node acts on.
+const REJECTION_PHRASES: [(&str, RejectionCause); 7] = [
+    ("connected to self", RejectionCause::Myself),
+    ("wrong cluster secret", RejectionCause::Authentication),
+    (CLEAR_TEXT_REFUSED, RejectionCause::Authentication),
+    (TOO_OLD, RejectionCause::OldRelease),
+    (ALREADY_RUNNING, RejectionCause::AlreadyRunning),
+    (" is a copy", RejectionCause::CopiedStore),
+    (" was copied", RejectionCause::CopiedStore),
+];
+const CLEAR_TEXT_REFUSED: &str = "clear text is refused because node.tls.mode is required";
+const TOO_OLD: &str = "a rolling upgrade spans one release";
+pub(crate) const ALREADY_RUNNING: &str = "another process is already running";
+
+impl Rejection {
+    /// Decodes a refusal from its text.
+    #[must_use]
+    pub fn decode(text: impl Into<String>) -> Self {
+        let text = text.into();
+        let known = REJECTION_PHRASES.iter().find(|(phrase, _)| text.contains(phrase));
+        Self { cause: known.map_or(RejectionCause::Other, |(_, cause)| *cause), text }
+    }
+}
+
+/// Explains why `old`, a node before the previous release, is refused. Both nodes log it.
+pub(super) fn too_old_message(old: &str) -> String {
+    let (previous, current) = (Release::PREVIOUS, Release::current());
+    format!(
+        "{old} runs a release before {previous}, and cannot work beside {current}, because {TOO_OLD}. Either upgrade \
+         every node to {previous} first, or stop all nodes and then start them all with {current}"
+    )
+}
 
 /// Random 256-bit value that is unique to one connection.
 pub type Nonce = [u8; 32];
@@ -64,7 +99,7 @@ impl Secrets {
 
     /// Returns whether every secret in `self` is also in `others`.
     #[must_use]
-    pub fn is_subset_of(&self, others: &Self) -> bool {
+    pub(crate) fn is_subset_of(&self, others: &Self) -> bool {
         self.0.iter().all(|key| others.0.contains(key))
     }
 }
@@ -99,21 +134,24 @@ pub enum HandshakeError {
          {UNAUTHENTICATED_CAP}); shorten them"
     )]
     OwnHelloTooLong(usize),
-    /// The two nodes' protocol version ranges do not overlap.
-    #[error("no common protocol version: {0:?} here, {1:?} there; upgrade the older node")]
-    Protocol((u16, u16), (u16, u16)),
+    /// The peer with this name offers only protocol versions before this node's oldest.
+    #[error("{}", too_old_message(.0))]
+    PeerTooOld(String),
+    /// The peer with this name offers only protocol versions after this node's newest.
+    #[error("{0} runs a release that is too new for {current}, because {TOO_OLD}", current = Release::current())]
+    PeerTooNew(String),
     /// The nodes belong to different clusters.
     #[error(
         "node belongs to another cluster: expected {mine}, got {} ({:?} at {:?}). A seed is wrong or an address \
          was reused; check node.seeds and node.advertise. To join a different cluster, a node needs an empty \
          data directory",
-        .stranger.cluster, .stranger.name, .stranger.address
+        .foreign.cluster, .foreign.name, .foreign.address
     )]
     OtherCluster {
         /// This node's cluster.
         mine: ClusterId,
         /// The peer from the other cluster.
-        stranger: ForeignNode,
+        foreign: ForeignNode,
     },
     /// The nodes have incompatible `[cluster]` settings.
     #[error(
@@ -144,7 +182,7 @@ pub enum HandshakeError {
     WrongSecret,
     /// The peer refused the connection.
     #[error("{0}")]
-    Refused(String),
+    Refused(Rejection),
     /// The peer refused the connection and belongs to another cluster.
     #[error("{0}")]
     RefusedElsewhere(String),
@@ -154,9 +192,14 @@ impl HandshakeError {
     /// Builds an error from a peer's refusal, truncating it and replacing control characters. `elsewhere` means that
     /// the peer belongs to another cluster.
     fn refused_by_peer(text: &[u8], elsewhere: bool) -> Self {
-        let text = String::from_utf8_lossy(&text[..text.len().min(MAX_REFUSAL)]);
+        // A listener before release 0.5.0 refuses before this node can, and in words that name no remedy.
+        let text = if text.starts_with(b"no common protocol version") {
+            too_old_message("the node").into()
+        } else {
+            String::from_utf8_lossy(&text[..text.len().min(MAX_REFUSAL)])
+        };
         let text = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-        if elsewhere { Self::RefusedElsewhere(text) } else { Self::Refused(text) }
+        if elsewhere { Self::RefusedElsewhere(text) } else { Self::Refused(Rejection::decode(text)) }
     }
 }
 
@@ -181,6 +224,8 @@ pub enum HandshakeStep {
         peer: Arc<Hello>,
         /// The negotiated protocol version.
         protocol: u16,
+        /// The size of the largest message that the peer accepts. It closes the connection on a larger one.
+        max_message: Option<usize>,
         /// The proof that the dialler waits for.
         welcome: Option<Bytes>,
     },
@@ -192,87 +237,52 @@ pub struct Handshake {
     role: Role,
     me: Arc<Hello>,
     secrets: Arc<Secrets>,
-    nonce: Nonce,
     mine: Bytes,
-    extras: HelloExtras,
     theirs: Option<PeerHello>,
-    peer_max_message: usize,
-    peer_member_since: Option<Wall>,
 }
 
 /// The parts of a hello that describe the connection instead of the node.
-#[derive(Debug, Default)]
-struct HelloExtras {
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Greeting {
     /// Address the sender dialled, if its layout lists a member there.
-    dialled: Option<String>,
-    /// The size of the largest message that the sender accepts.
-    max_message: Option<usize>,
-    /// The time since which the sender has been a member of its cluster.
-    member_since: Option<Wall>,
+    pub dialled: Option<String>,
+    /// The size of the largest message that the sender accepts, if it has a limit.
+    pub max_message: Option<usize>,
+    /// With `dialled`, the time since which the sender has been a member of its cluster.
+    pub member_since: Option<Wall>,
+}
+
+impl Greeting {
+    /// Describes a connection to `dialled`, or an accepted one.
+    pub(crate) fn of(handler: &dyn Handler, dialled: Option<&str>, max_message: Option<usize>) -> Self {
+        let dialled = dialled.filter(|address| handler.lists(address)).map(str::to_owned);
+        let member_since = dialled.as_ref().and_then(|_| handler.member_since());
+        Self { dialled, max_message, member_since }
+    }
 }
 
 #[derive(Debug)]
 struct PeerHello {
     bytes: Bytes,
     hello: Arc<Hello>,
-    /// Address the peer dialled, if its layout lists a member there.
-    dialled: Option<String>,
+    greeting: Greeting,
     protocol: u16,
 }
 
 impl Handshake {
     /// Starts a handshake. The dialler sends [`Handshake::hello`] first; the listener waits for it.
-    pub fn new(role: Role, me: Arc<Hello>, secrets: Arc<Secrets>, nonce: Nonce) -> Result<Self, HandshakeError> {
-        let mine = encode_hello(&me, &nonce);
-        let extras = HelloExtras::default();
-        Self {
-            role,
-            me,
-            secrets,
-            nonce,
-            mine,
-            extras,
-            theirs: None,
-            peer_max_message: UNSTATED_MAX_MESSAGE,
-            peer_member_since: None,
+    pub fn new(
+        role: Role,
+        me: Arc<Hello>,
+        secrets: Arc<Secrets>,
+        nonce: Nonce,
+        greeting: &Greeting,
+    ) -> Result<Self, HandshakeError> {
+        let mine = encode_hello(&me, &nonce, greeting);
+        if mine.len() > UNAUTHENTICATED_CAP {
+            return Err(HandshakeError::OwnHelloTooLong(mine.len()));
         }
-        .check_hello_size()
-    }
-
-    /// Records in the hello that this node's layout lists a member at `dialled`, the address being called.
-    pub fn to_member(mut self, dialled: &str) -> Result<Self, HandshakeError> {
-        self.extras.dialled = Some(dialled.to_owned());
-        self.mine = encode(&self.me, &self.nonce, &self.extras);
-        self.check_hello_size()
-    }
-
-    /// Records in the hello since when this node has been a member.
-    pub(crate) fn with_member_since(mut self, time: Option<Wall>) -> Result<Self, HandshakeError> {
-        self.extras.member_since = time;
-        self.mine = encode(&self.me, &self.nonce, &self.extras);
-        self.check_hello_size()
-    }
-
-    /// Returns the time since which the peer has been a member of its cluster, if its hello states one.
-    pub(crate) const fn peer_member_since(&self) -> Option<Wall> {
-        self.peer_member_since
-    }
-
-    /// Records in the hello that this node accepts messages of up to `max_message` bytes.
-    pub(crate) fn accepting(mut self, max_message: usize) -> Result<Self, HandshakeError> {
-        self.extras.max_message = Some(max_message);
-        self.mine = encode(&self.me, &self.nonce, &self.extras);
-        self.check_hello_size()
-    }
-
-    /// Returns the size of the largest message that the verified peer accepts. It closes the connection on a larger one.
-    pub(crate) const fn peer_max_message(&self) -> usize {
-        self.peer_max_message
-    }
-
-    fn check_hello_size(self) -> Result<Self, HandshakeError> {
-        let len = self.mine.len();
-        if len > UNAUTHENTICATED_CAP { Err(HandshakeError::OwnHelloTooLong(len)) } else { Ok(self) }
+        Ok(Self { role, me, secrets, mine, theirs: None })
     }
 
     /// Returns the body of this side's [`FrameKind::Hello`] frame.
@@ -285,26 +295,24 @@ impl Handshake {
     pub fn receive(&mut self, kind: u8, body: &Bytes) -> Result<HandshakeStep, HandshakeError> {
         match (FrameKind::of(kind), self.theirs.take()) {
             (Some(FrameKind::Refused), theirs) => {
-                let elsewhere = theirs.is_some_and(|theirs| check_same_cluster(&self.me, &theirs.hello, None).is_err());
+                let elsewhere = theirs.is_some_and(|it| check_same_cluster(&self.me, &it.hello, &it.greeting).is_err());
                 Err(HandshakeError::refused_by_peer(body, elsewhere))
             }
             (Some(FrameKind::Hello), None) => {
-                let (hello, _, HelloExtras { dialled, max_message, member_since }) = decode(body)?;
-                self.peer_member_since = member_since;
-                self.peer_max_message = max_message.unwrap_or(UNSTATED_MAX_MESSAGE);
+                let (hello, _, greeting) = decode_hello(body)?;
                 let protocol = self.validate_peer(&hello)?;
-                self.theirs = Some(PeerHello { bytes: body.clone(), hello: Arc::new(hello), dialled, protocol });
+                self.theirs = Some(PeerHello { bytes: body.clone(), hello: Arc::new(hello), greeting, protocol });
                 Ok(match self.role {
                     Role::Dialler => HandshakeStep::Send(FrameKind::Proof, self.prove(body)),
                     Role::Listener => HandshakeStep::Send(FrameKind::Hello, self.hello()),
                 })
             }
-            (Some(FrameKind::Proof), Some(PeerHello { bytes, hello: peer, dialled, protocol })) => {
+            (Some(FrameKind::Proof), Some(PeerHello { bytes, hello: peer, greeting, protocol })) => {
                 self.verify(&bytes, body)?;
-                check_same_cluster(&self.me, &peer, dialled)?;
+                check_same_cluster(&self.me, &peer, &greeting)?;
                 check_same_settings(&self.me, &peer)?;
                 let welcome = (self.role == Role::Listener).then(|| self.prove(&bytes));
-                Ok(HandshakeStep::Verified { peer, protocol, welcome })
+                Ok(HandshakeStep::Verified { peer, protocol, max_message: greeting.max_message, welcome })
             }
             _ => Err(HandshakeError::Unexpected(kind)),
         }
@@ -314,8 +322,11 @@ impl Handshake {
     fn validate_peer(&self, peer: &Hello) -> Result<u16, HandshakeError> {
         let me = &*self.me;
         let protocol = me.protocol.1.min(peer.protocol.1);
-        if protocol < me.protocol.0.max(peer.protocol.0) {
-            return Err(HandshakeError::Protocol(me.protocol, peer.protocol));
+        if protocol < me.protocol.0 {
+            return Err(HandshakeError::PeerTooOld(format!("{:?}", peer.name)));
+        }
+        if protocol < peer.protocol.0 {
+            return Err(HandshakeError::PeerTooNew(format!("{:?}", peer.name)));
         }
         if peer.node == me.node && peer.boot == me.boot {
             return Err(HandshakeError::Myself);
@@ -374,13 +385,15 @@ fn check_same_settings(me: &Hello, peer: &Hello) -> Result<(), HandshakeError> {
     Ok(())
 }
 
-/// Rejects a peer from another cluster. `dialled` is the called address reported in the peer's hello.
-pub fn check_same_cluster(me: &Hello, peer: &Hello, dialled: Option<String>) -> Result<(), HandshakeError> {
+/// Rejects a peer from another cluster.
+pub(crate) fn check_same_cluster(me: &Hello, peer: &Hello, greeting: &Greeting) -> Result<(), HandshakeError> {
     match (me.cluster, peer.cluster) {
         (Some(mine), Some(cluster)) if mine != cluster => {
             let name = peer.name.clone();
             let address = peer.peer_address.clone();
-            Err(HandshakeError::OtherCluster { mine, stranger: ForeignNode { cluster, name, address, dialled } })
+            let Greeting { dialled, member_since, .. } = greeting.clone();
+            let foreign = ForeignNode { cluster, name, address, dialled, member_since };
+            Err(HandshakeError::OtherCluster { mine, foreign })
         }
         _ => Ok(()),
     }
@@ -431,11 +444,7 @@ struct WireHello {
 
 /// Encodes the body of a [`FrameKind::Hello`] frame.
 #[must_use]
-pub fn encode_hello(hello: &Hello, nonce: &Nonce) -> Bytes {
-    encode(hello, nonce, &HelloExtras::default())
-}
-
-fn encode(hello: &Hello, nonce: &Nonce, extras: &HelloExtras) -> Bytes {
+pub fn encode_hello(hello: &Hello, nonce: &Nonce, greeting: &Greeting) -> Bytes {
     let wire = WireHello {
         protocol_min: hello.protocol.0.into(),
         protocol_max: hello.protocol.1.into(),
@@ -452,10 +461,10 @@ fn encode(hello: &Hello, nonce: &Nonce, extras: &HelloExtras) -> Bytes {
         peer_address: hello.peer_address.clone(),
         client_address: hello.client_address.clone(),
         settings: hello.settings,
-        dialled: extras.dialled.clone(),
+        dialled: greeting.dialled.clone(),
         defaults: hello.defaults.clone(),
-        max_message: extras.max_message.map(|bytes| bytes as u64),
-        member_since_ms: extras.member_since.map(|time| time.0),
+        max_message: greeting.max_message.map(|bytes| bytes as u64),
+        member_since_ms: greeting.member_since.map(|time| time.0),
     };
     let mut out = MAGIC.to_vec();
     wire.encode(&mut out).expect("encoding into a Vec cannot fail");
@@ -463,11 +472,7 @@ fn encode(hello: &Hello, nonce: &Nonce, extras: &HelloExtras) -> Bytes {
 }
 
 /// Decodes the body of a [`FrameKind::Hello`] frame.
-pub fn decode_hello(body: &Bytes) -> Result<(Hello, Nonce), HandshakeError> {
-    decode(body).map(|(hello, nonce, _)| (hello, nonce))
-}
-
-fn decode(body: &Bytes) -> Result<(Hello, Nonce, HelloExtras), HandshakeError> {
+pub fn decode_hello(body: &Bytes) -> Result<(Hello, Nonce, Greeting), HandshakeError> {
     use HandshakeError::Malformed;
     if !body.starts_with(MAGIC) {
         return Err(HandshakeError::Magic);
@@ -496,7 +501,7 @@ fn decode(body: &Bytes) -> Result<(Hello, Nonce, HelloExtras), HandshakeError> {
     };
     let nonce = wire.nonce[..].try_into().map_err(|_| Malformed("the nonce"))?;
     let max_message = wire.max_message.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
-    Ok((hello, nonce, HelloExtras { dialled: wire.dialled, max_message, member_since: wire.member_since_ms.map(Wall) }))
+    Ok((hello, nonce, Greeting { dialled: wire.dialled, max_message, member_since: wire.member_since_ms.map(Wall) }))
 }
 
 #[cfg(test)]

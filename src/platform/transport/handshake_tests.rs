@@ -24,7 +24,7 @@ fn hello(n: u128) -> Hello {
 }
 
 fn side(role: Role, me: Hello, secrets: &[&[u8]], nonce: u8) -> Handshake {
-    Handshake::new(role, Arc::new(me), Arc::new(Secrets::new(secrets)), [nonce; 32]).unwrap()
+    Handshake::new(role, Arc::new(me), Arc::new(Secrets::new(secrets)), [nonce; 32], &Greeting::default()).unwrap()
 }
 
 type Parties = (Arc<Hello>, Arc<Hello>, u16);
@@ -35,11 +35,11 @@ fn run(mut dialler: Handshake, mut listener: Handshake) -> Result<Parties, Hands
         panic!("hello")
     };
     let HandshakeStep::Send(kind, body) = dialler.receive(kind as u8, &body)? else { panic!("proof") };
-    let HandshakeStep::Verified { peer: seen, protocol, welcome } = listener.receive(kind as u8, &body)? else {
+    let HandshakeStep::Verified { peer: seen, protocol, welcome, .. } = listener.receive(kind as u8, &body)? else {
         panic!("end")
     };
     let last = dialler.receive(FrameKind::Proof as u8, &welcome.expect("the listener's proof"))?;
-    let HandshakeStep::Verified { peer, protocol: same, welcome: None } = last else { panic!("end") };
+    let HandshakeStep::Verified { peer, protocol: same, welcome: None, .. } = last else { panic!("end") };
     assert_eq!(protocol, same);
     Ok((peer, seen, protocol))
 }
@@ -50,7 +50,7 @@ fn handshake_between(a: Hello, b: Hello) -> Result<Parties, HandshakeError> {
 
 #[test]
 fn golden_bytes() {
-    let body = encode_hello(&hello(1), &[0xab; 32]);
+    let body = encode_hello(&hello(1), &[0xab; 32], &Greeting::default());
     assert_eq!(
         hex(&body),
         concat!(
@@ -62,7 +62,7 @@ fn golden_bytes() {
     );
     let dialler = side(Role::Dialler, hello(1), &[b"secret"], 1);
     assert_eq!(
-        hex(&dialler.prove(&encode_hello(&hello(2), &[2; 32]))),
+        hex(&dialler.prove(&encode_hello(&hello(2), &[2; 32], &Greeting::default()))),
         "c5cca99e29a8b2cc6f44b25c9cc4f8309c96b60fd2552908f9573870c3128b7a"
     );
 }
@@ -81,9 +81,33 @@ fn both_sides_learn_peer_identity() {
 fn negotiates_newest_common_protocol() {
     let speaks = |n, protocol| Hello { protocol, ..hello(n) };
     assert_eq!(handshake_between(speaks(1, (1, 4)), speaks(2, (2, 3))).unwrap().2, 3);
-    let refused = handshake_between(speaks(1, (1, 2)), speaks(2, (3, 4))).unwrap_err();
-    assert_eq!(refused, HandshakeError::Protocol((3, 4), (1, 2)));
-    assert!(refused.to_string().contains("no common protocol version"), "{refused}");
+    assert_eq!(
+        handshake_between(speaks(1, (1, 2)), speaks(2, (3, 4))),
+        Err(HandshakeError::PeerTooOld("\"n1\"".into()))
+    );
+    assert_eq!(
+        handshake_between(speaks(1, (3, 4)), speaks(2, (1, 2))),
+        Err(HandshakeError::PeerTooNew("\"n1\"".into()))
+    );
+}
+
+#[test]
+fn refusal_keeps_its_cause_across_the_wire() {
+    let same_node = HandshakeError::SameNode { node: NodeId::from_bits(1), address: "a:1".into() };
+    let refusals = [
+        (HandshakeError::Myself.to_string(), RejectionCause::Myself),
+        (HandshakeError::WrongSecret.to_string(), RejectionCause::Authentication),
+        #[cfg(feature = "tls")]
+        (crate::platform::security::tls::error::TlsError::ClearTextRefused.to_string(), RejectionCause::Authentication),
+        (HandshakeError::PeerTooOld("n1".into()).to_string(), RejectionCause::OldRelease),
+        ("no common protocol version: (1, 1) here, (2, 3) there".into(), RejectionCause::OldRelease),
+        (same_node.to_string(), RejectionCause::CopiedStore),
+        (HandshakeError::Magic.to_string(), RejectionCause::Other),
+    ];
+    for (text, cause) in refusals {
+        let error = side(Role::Dialler, hello(1), &[], 1).receive(FrameKind::Refused as u8, &text.into());
+        assert!(matches!(&error, Err(HandshakeError::Refused(rejection)) if rejection.cause == cause), "{error:?}");
+    }
 }
 
 #[test]
@@ -101,19 +125,21 @@ fn rejects_foreign_cluster_but_accepts_fresh_nodes() {
 fn foreign_node_is_reported_only_after_authentication() {
     let other = Hello { cluster: Some(ClusterId::from_bits(8)), ..hello(1) };
     let meets = |secret: &[u8], dialled: Option<&str>| {
-        let mut dialler = side(Role::Dialler, other.clone(), &[secret], 1);
-        if let Some(address) = dialled {
-            dialler = dialler.to_member(address).unwrap();
-        }
+        let greeting = Greeting { dialled: dialled.map(str::to_owned), member_since: Some(Wall(5)), max_message: None };
+        let secrets = Arc::new(Secrets::new(&[secret]));
+        let dialler = Handshake::new(Role::Dialler, Arc::new(other.clone()), secrets, [1; 32], &greeting).unwrap();
         run(dialler, side(Role::Listener, hello(2), &[b"s"], 2)).unwrap_err()
     };
     for dialled in [Some("10.0.0.2:7402"), None] {
-        let HandshakeError::OtherCluster { mine, stranger } = meets(b"s", dialled) else { panic!("{dialled:?}") };
+        let HandshakeError::OtherCluster { mine, foreign } = meets(b"s", dialled) else { panic!("{dialled:?}") };
         let dialled = dialled.map(str::to_owned);
         let cluster = ClusterId::from_bits(8);
         let name = "n1".to_owned();
         let address = "10.0.0.1:7402".to_owned();
-        assert_eq!((mine, stranger), (ClusterId::from_bits(7), ForeignNode { cluster, name, address, dialled }));
+        assert_eq!(
+            (mine, foreign),
+            (ClusterId::from_bits(7), ForeignNode { cluster, name, address, dialled, member_since: Some(Wall(5)) })
+        );
     }
     assert_eq!(meets(b"guessed", Some("10.0.0.2:7402")), HandshakeError::WrongSecret);
 }
@@ -167,7 +193,9 @@ fn a_proof_replayed_on_another_connection_fails() {
 fn reflected_proof_fails() {
     // A listener without the secret echoes the dialler's proof.
     let mut dialler = side(Role::Dialler, hello(1), &[b"s"], 1);
-    let HandshakeStep::Send(_, proof) = dialler.receive(1, &encode_hello(&hello(2), &[2; 32])).unwrap() else {
+    let HandshakeStep::Send(_, proof) =
+        dialler.receive(1, &encode_hello(&hello(2), &[2; 32], &Greeting::default())).unwrap()
+    else {
         panic!("proof")
     };
     assert_eq!(dialler.receive(2, &proof), Err(HandshakeError::WrongSecret));
@@ -177,7 +205,7 @@ fn reflected_proof_fails() {
 fn tampered_hello_fails() {
     let mut dialler = side(Role::Dialler, hello(1), &[b"s"], 1);
     let mut listener = side(Role::Listener, hello(2), &[b"s"], 2);
-    let changed = encode_hello(&Hello { store: StoreId::from_bits(666), ..hello(1) }, &[1; 32]);
+    let changed = encode_hello(&Hello { store: StoreId::from_bits(666), ..hello(1) }, &[1; 32], &Greeting::default());
     let HandshakeStep::Send(_, answer) = listener.receive(1, &changed).unwrap() else { panic!("hello") };
     let HandshakeStep::Send(_, proof) = dialler.receive(1, &answer).unwrap() else { panic!("proof") };
     assert_eq!(listener.receive(2, &proof), Err(HandshakeError::WrongSecret));
@@ -196,7 +224,8 @@ fn rejects_unexpected_frames_and_sanitizes_refusals() {
 #[test]
 fn oversized_local_hello_fails_immediately() {
     let me = Hello { name: "n".repeat(5000), ..hello(1) };
-    let refused = Handshake::new(Role::Dialler, Arc::new(me), Arc::default(), [0; 32]).unwrap_err();
+    let refused =
+        Handshake::new(Role::Dialler, Arc::new(me), Arc::default(), [0; 32], &Greeting::default()).unwrap_err();
     assert!(matches!(refused, HandshakeError::OwnHelloTooLong(5001..)), "{refused:?}");
 }
 
@@ -227,7 +256,8 @@ fn any_hello() -> impl Strategy<Value = Hello> {
 proptest! {
     #[test]
     fn hellos_round_trip(hello in any_hello(), nonce in any::<[u8; 32]>()) {
-        prop_assert_eq!(decode_hello(&encode_hello(&hello, &nonce)), Ok((hello, nonce)));
+        let greeting = Greeting::default();
+        prop_assert_eq!(decode_hello(&encode_hello(&hello, &nonce, &greeting)), Ok((hello, nonce, greeting)));
     }
 
     #[test]

@@ -10,7 +10,6 @@ pub(crate) mod backup;
 pub(crate) mod bucket_names;
 pub mod buckets;
 pub(crate) mod changes;
-pub(crate) mod expiring_write;
 pub(crate) mod extended_write;
 pub(crate) mod extension;
 pub(crate) mod fleet;
@@ -25,9 +24,9 @@ pub(crate) mod merkle_slices;
 pub(crate) mod observations;
 pub(crate) mod predecessors;
 pub(crate) mod probes;
+pub(crate) mod protocol_2;
 pub(crate) mod relay;
 pub(crate) mod replacement;
-pub(crate) mod retried_write;
 pub mod snapshot;
 mod unseen;
 
@@ -43,10 +42,6 @@ use merkle::{CompareRoots, Descend, Descended, RootsCompared};
 use snapshot::{SnapshotStepReply, SnapshotStepRequest};
 
 pub(crate) use self::header::RequestHeader;
-pub use crate::platform::transport::compat::messages_aliases::*;
-
-/// The first protocol version whose requests can carry a span ID.
-pub(crate) const PROTOCOL_WITH_SPANS: u16 = 2;
 
 /// A request from one node to another.
 #[derive(Clone, PartialEq, Message)]
@@ -68,7 +63,7 @@ pub struct Request {
     pub ask: Option<RequestBody>,
     /// Older layout versions in which the quorum is also counted, newest first. Used by writes during a layout change.
     ///
-    /// A request of a sampled trace, to a node with protocol version 2, ends the list with `u64::MAX` and a span ID.
+    /// A request of a sampled trace ends the list with `u64::MAX` and a span ID.
     #[prost(uint64, repeated, tag = "4")]
     pub also: Vec<u64>,
     /// Upper 64 bits of the client request's trace ID. Both halves are 0 if there is no trace.
@@ -342,7 +337,7 @@ pub struct Read {
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ReadReply {
     /// Result of the lookup.
-    #[prost(enumeration = "Held", tag = "1")]
+    #[prost(enumeration = "CopyStatus", tag = "1")]
     pub held: i32,
     /// Encoded object, present if `held` is [`CopyStatus::Object`].
     #[prost(bytes = "bytes", optional, tag = "2")]
@@ -402,12 +397,12 @@ pub struct WriteAck {
 }
 
 /// Maximum number of writes in one request.
-pub const MAX_WRITES_PER_REQUEST: usize = 256;
+pub(crate) const MAX_WRITES_PER_REQUEST: usize = 256;
 
 /// Batch of independent replica writes.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Writes {
-    /// At most [`MAX_WRITES_PER_REQUEST`] writes. Several may target the same object.
+    /// At most `MAX_WRITES_PER_REQUEST` writes. Several may target the same object.
     #[prost(message, repeated, tag = "1")]
     pub writes: Vec<Write>,
 }
@@ -495,7 +490,7 @@ pub struct ForwardedWrite {
     /// Rule that selects the siblings this write replaces.
     #[prost(enumeration = "Superseding", tag = "5")]
     pub supersedes: i32,
-    /// Encoded version vector, used if `supersedes` is [`Superseding::Covered`].
+    /// Encoded version vector, used if `supersedes` is `Superseding::Covered`.
     #[prost(bytes = "bytes", tag = "6")]
     pub context: Bytes,
     /// Request ID, if the client sent an Idempotency-Key.
@@ -547,7 +542,7 @@ pub struct Payload {
 /// Rule that selects the siblings a write replaces.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, prost::Enumeration)]
 #[repr(i32)]
-pub enum Superseding {
+pub(crate) enum Superseding {
     /// Only the tombstones visible to the coordinator.
     Tombstones = 0,
     /// The siblings covered by the client's context.
@@ -703,7 +698,7 @@ pub struct PageEntry {
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct RefusalReply {
     /// Reason code.
-    #[prost(enumeration = "Refusal", tag = "1")]
+    #[prost(enumeration = "RefusalCode", tag = "1")]
     pub why: i32,
     /// Human-readable reason.
     #[prost(string, tag = "2")]
@@ -717,7 +712,7 @@ pub struct RefusalReply {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, prost::Enumeration)]
 #[repr(i32)]
 pub enum RefusalCode {
-    /// The message is not recognized, probably because the peer is newer.
+    /// The message is not recognized.
     Unknown = 0,
     /// The request's layout is not live on the replica.
     Layout = 1,
@@ -829,7 +824,7 @@ impl WriteOutcome {
 
     /// Converts the outcome back into the reply to a single write.
     #[must_use]
-    pub fn into_reply_body(self) -> Option<ReplyBody> {
+    pub(crate) fn into_reply_body(self) -> Option<ReplyBody> {
         self.written.map(ReplyBody::Written).or(self.refused.map(ReplyBody::Refused))
     }
 }

@@ -9,23 +9,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use thiserror::Error;
-
 use crate::platform::env::BoxFuture;
 use crate::protocol::types::{ClusterId, Incarnation, NodeId, StoreId, Wall};
 
-mod compat;
 pub mod counters;
+mod error;
 pub mod faults;
 pub mod frame;
 pub mod handshake;
 pub mod messages;
 pub mod tcp;
 
+pub(crate) use error::Unsent;
+pub use error::{CallError, Rejection, RejectionCause};
 use handshake::Secrets;
 use messages::{Reply, Request};
-
-pub use compat::*;
 
 /// Identity that a node presents when a connection opens. Within a process run, it changes only at cluster bootstrap or
 /// with a new incarnation.
@@ -64,69 +62,10 @@ pub struct Hello {
 impl Hello {
     /// Returns this node's and the peer's non-critical `[cluster]` settings if both are present and they differ.
     #[must_use]
-    pub fn other_defaults<'a>(&'a self, peer: &'a Self) -> Option<(&'a str, &'a str)> {
+    pub(crate) fn other_defaults<'a>(&'a self, peer: &'a Self) -> Option<(&'a str, &'a str)> {
         let local = self.defaults.as_str();
         let remote = peer.defaults.as_str();
         (local != remote && !local.is_empty() && !remote.is_empty()).then_some((local, remote))
-    }
-}
-
-/// The text by which [`CallError::NotSent`] reports a refused connection. The released type cannot gain a variant.
-pub(crate) const NO_LISTENER: &str = "Connection refused";
-
-/// Failure of a peer call. The variant shows whether the peer may have received the request.
-#[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum CallError {
-    /// The request was never written to an established connection, so the peer cannot have received it.
-    #[error("not sent: {0}")]
-    NotSent(String),
-    /// The request was not sent because a local limit was reached. This implies nothing about the peer's health.
-    #[error("not sent: {0}")]
-    Busy(String),
-    /// No usable reply arrived. The peer may have executed the request, or may still do so.
-    #[error("no answer: {0}")]
-    Lost(String),
-    /// The deadline passed. The peer may have executed the request, or may still do so.
-    #[error("no answer in time")]
-    TimedOut,
-    /// One side rejected the other (wrong secret, store ID or protocol version). The request was not sent.
-    #[error("refused: {0}")]
-    Rejected(String),
-    /// A node of another cluster refused the connection, which implies nothing about this node's own membership. The
-    /// request was not sent.
-    #[error("refused: {0}")]
-    OtherCluster(String),
-}
-
-impl CallError {
-    /// Returns whether the called address leads back to this node. A handshake refusal carries only its text.
-    pub(crate) fn reached_self(&self) -> bool {
-        matches!(self, Self::Rejected(text) if text.ends_with(&handshake::HandshakeError::Myself.to_string()))
-    }
-
-    /// Returns whether the two nodes disagree about the cluster secret or TLS.
-    pub(crate) fn failed_authentication(&self) -> bool {
-        #[cfg(feature = "tls")]
-        use crate::platform::security::tls::error::{HANDSHAKE_FAILED, TlsError};
-        match self {
-            #[cfg(feature = "tls")]
-            Self::NotSent(text) => text.starts_with(HANDSHAKE_FAILED),
-            #[cfg(feature = "tls")]
-            Self::Rejected(text) if text.ends_with(&TlsError::ClearTextRefused.to_string()) => true,
-            Self::Rejected(text) => text.ends_with(&handshake::HandshakeError::WrongSecret.to_string()),
-            _ => false,
-        }
-    }
-
-    /// Returns whether the called host has reported that nothing listens at the address.
-    pub(crate) fn found_no_listener(&self) -> bool {
-        matches!(self, Self::NotSent(text) if text.contains(NO_LISTENER))
-    }
-
-    /// Returns whether the peer definitely did not receive the request.
-    #[must_use]
-    pub const fn is_definitely_undelivered(&self) -> bool {
-        matches!(self, Self::NotSent(_) | Self::Busy(_) | Self::Rejected(_) | Self::OtherCluster(_))
     }
 }
 
@@ -150,6 +89,8 @@ pub struct ForeignNode {
     pub address: String,
     /// Address it dialled, if its layout lists a member there, meaning that it mistook this node for that member.
     pub dialled: Option<String>,
+    /// The time since which it has been a member of its cluster, if it knows that and has set `dialled`.
+    pub member_since: Option<Wall>,
 }
 
 /// Receiver of incoming connections and requests. `node` registers it, so lower modules do not depend on the services.
@@ -169,16 +110,8 @@ pub trait Handler: Send + Sync + 'static {
     }
 
     /// Returns the time since which this node has been a member, if known. The handshake reports it with [`Self::lists`].
-    #[doc(hidden)]
     fn member_since(&self) -> Option<Wall> {
         None
-    }
-
-    /// Like [`Self::overhear`], with the caller's [`Self::member_since`].
-    #[doc(hidden)]
-    fn overhear_member(&self, foreign_node: &ForeignNode, member_since: Option<Wall>) {
-        let _ = member_since;
-        self.overhear(foreign_node);
     }
 
     /// Handles one request, concurrently with others on the same connection.

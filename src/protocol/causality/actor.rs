@@ -13,7 +13,7 @@ use super::{Dot, Object, VersionVector};
 /// Derives the actor ID for `partition`. It hashes random IDs, because a counter could be rolled back with the disk and
 /// produce the same actor twice.
 #[must_use]
-pub fn actor_of(incarnation: Incarnation, partition: PartitionId, tenure: OwnershipId) -> ActorId {
+pub(crate) fn actor_of(incarnation: Incarnation, partition: PartitionId, tenure: OwnershipId) -> ActorId {
     let mut hasher = blake3::Hasher::new_derive_key("quorate 2026-11 actor");
     hasher.update(&incarnation.0.to_be_bytes()).update(&partition.0.to_be_bytes()).update(&tenure.0.to_be_bytes());
     let mut id = [0; 8];

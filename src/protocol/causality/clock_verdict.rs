@@ -7,7 +7,6 @@
 //! 5. An operator may vouch for a clock that these rules do not contradict.
 //!
 //! `dynamo::peers::clocks` supplies the heartbeats, and `dynamo::replica::clock_status` keeps the verdict.
-#![allow(unreachable_pub, reason = "the module is private without the feature `unstable`")]
 
 use std::time::Duration;
 

@@ -59,30 +59,30 @@ pub enum RecordError {
 
 /// Metadata of a record, without its values.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct RecordHead {
+pub(crate) struct RecordHead {
     /// Maximum expiry time of the versions that the context covers.
-    pub horizon: Horizon,
+    pub(crate) horizon: Horizon,
     /// The object's version vector.
-    pub context: VersionVector,
+    pub(crate) context: VersionVector,
     /// The siblings, by dot.
-    pub siblings: Vec<SiblingHead>,
+    pub(crate) siblings: Vec<SiblingHead>,
 }
 
 /// Metadata of one sibling, without its value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SiblingHead {
+pub(crate) struct SiblingHead {
     /// The sibling's dot.
-    pub dot: Dot,
+    pub(crate) dot: Dot,
     /// Whether the sibling is a tombstone.
-    pub is_tombstone: bool,
+    pub(crate) is_tombstone: bool,
     /// Latest expiry time of the sibling's values. `None` if one never expires, or for a tombstone.
-    pub expires_at: Option<Wall>,
+    pub(crate) expires_at: Option<Wall>,
 }
 
 impl SiblingHead {
     /// Returns whether the sibling is neither deleted nor expired at `now`, like [`Sibling::is_live`].
     #[must_use]
-    pub fn is_live(&self, now: Wall) -> bool {
+    pub(crate) fn is_live(&self, now: Wall) -> bool {
         !self.is_tombstone && self.expires_at.is_none_or(|at| at > now)
     }
 }
@@ -188,7 +188,7 @@ pub fn decode_object(record: Bytes) -> Result<Object, RecordError> {
 }
 
 /// Decodes only a record's metadata. Does not detect damage after the sibling headers.
-pub fn decode_head(record: &[u8]) -> Result<RecordHead, RecordError> {
+pub(crate) fn decode_head(record: &[u8]) -> Result<RecordHead, RecordError> {
     let mut input = Input(record);
     let horizon = input.version()?.horizon()?;
     let context = input.context()?;
@@ -217,13 +217,13 @@ pub fn decode_head(record: &[u8]) -> Result<RecordHead, RecordError> {
 
 /// Reads the maximum expiry time from a record's first bytes, or returns `None` if they are invalid.
 #[must_use]
-pub fn horizon_of_record(record: &[u8]) -> Option<Horizon> {
+pub(crate) fn horizon_of_record(record: &[u8]) -> Option<Horizon> {
     Input(record).version().ok()?.horizon().ok()
 }
 
 /// Encodes a version vector for peer messages: a version byte, then each entry's actor and timestamp.
 #[must_use]
-pub fn encode_vector(vector: &VersionVector) -> Bytes {
+pub(crate) fn encode_vector(vector: &VersionVector) -> Bytes {
     let mut out = Vec::with_capacity(1 + 16 * vector.len());
     out.put_u8(VERSION);
     vector.iter().for_each(|dot| put_dot(&mut out, dot));
@@ -231,7 +231,7 @@ pub fn encode_vector(vector: &VersionVector) -> Bytes {
 }
 
 /// Decodes the output of [`encode_vector`].
-pub fn decode_vector(bytes: &[u8]) -> Result<VersionVector, RecordError> {
+pub(crate) fn decode_vector(bytes: &[u8]) -> Result<VersionVector, RecordError> {
     let mut input = Input(bytes);
     input.version()?;
     decode_entries(input.0)

@@ -25,7 +25,7 @@ use crate::protocol::types::secret::{FORMS, accepted_forms};
 /// Maximum length of a token in an HTTP header.
 pub const MAX_CONTEXT_LEN: usize = 32 * 1024;
 /// Maximum length of a token in a batch request body.
-pub const MAX_BATCH_CONTEXT_LEN: usize = 256 * 1024;
+pub(crate) const MAX_BATCH_CONTEXT_LEN: usize = 256 * 1024;
 
 /// Token version that implies bucket generation 0.
 const VERSION_WITHOUT_GENERATION: u8 = 1;
@@ -118,7 +118,7 @@ impl TokenKeys {
 
     /// Signs `vector` for `id` in the given bucket generation. Returns the context token and the floor token.
     #[must_use]
-    pub fn sign_both(&self, id: &ObjectId, generation: u64, vector: &VersionVector) -> (String, String) {
+    pub(crate) fn sign_both(&self, id: &ObjectId, generation: u64, vector: &VersionVector) -> (String, String) {
         let mut draft = TokenBuilder::new(&self.0, id, generation, vector);
         (draft.token(TokenKind::Context), draft.token(TokenKind::Floor))
     }

@@ -36,7 +36,7 @@ fn difference(a: Wall, b: Wall) -> i64 {
 
 /// State of this node's clock relative to the cluster median.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Drift {
+pub(crate) enum Drift {
     /// Within bounds, allowing for measurement error.
     InTime,
     /// Ahead by at least this much. Once corrected, the node's clock restarts from wall time in a new incarnation.
@@ -47,9 +47,9 @@ pub enum Drift {
 
 /// Limit on clock drift.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DriftRule {
+pub(crate) struct DriftRule {
     /// Maximum clock difference between any two nodes that assign versions.
-    pub max_clock_drift: Duration,
+    pub(crate) max_clock_drift: Duration,
 }
 
 impl Default for DriftRule {
@@ -61,7 +61,7 @@ impl Default for DriftRule {
 impl DriftRule {
     /// Evaluates this node's clock from one sample per reachable peer.
     #[must_use]
-    pub fn evaluate(&self, peers: &[ClockSample]) -> Drift {
+    pub(crate) fn evaluate(&self, peers: &[ClockSample]) -> Drift {
         // The true median is between the medians of the offsets' lower and upper bounds.
         let min = lower_median(peers, |peer| peer.ahead_ms.saturating_sub(peer.error_ms));
         let greatest = lower_median(peers, |peer| peer.ahead_ms.saturating_add(peer.error_ms));

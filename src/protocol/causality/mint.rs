@@ -50,7 +50,7 @@ pub struct TimestampLease {
 
 impl TimestampLease {
     /// Distance by which a new mark leads the wall clock.
-    pub const AHEAD: Duration = Duration::from_secs(10);
+    pub(crate) const AHEAD: Duration = Duration::from_secs(10);
     /// Minimum distance by which a new mark leads the last timestamp: 65,536 logical ticks.
     const MIN_LEAD: Duration = Duration::from_millis(1);
 
@@ -69,7 +69,7 @@ impl TimestampLease {
 
     /// Returns whether less than half of the lease remains, so that the next mark should be stored.
     #[must_use]
-    pub fn needs_renewal(self, last: Stamp, wall: Wall) -> bool {
+    pub(crate) fn needs_renewal(self, last: Stamp, wall: Wall) -> bool {
         last > self.until || Stamp::at(wall + Self::AHEAD / 2) > self.until
     }
 }
@@ -104,7 +104,7 @@ pub struct ContextRequired;
 
 impl Supersedes {
     /// Selects the rule for a PUT. An empty context, as returned with a 404, supersedes nothing but is not blind.
-    pub fn for_put(context: Option<VersionVector>, blind: BlindWrites) -> Result<Self, ContextRequired> {
+    pub(crate) fn for_put(context: Option<VersionVector>, blind: BlindWrites) -> Result<Self, ContextRequired> {
         match (context, blind) {
             (Some(context), _) => Ok(Self::Covered(context)),
             (None, BlindWrites::Sibling) => Ok(Self::Tombstones),
@@ -114,7 +114,7 @@ impl Supersedes {
     }
 
     /// Selects the rule for a DELETE. Without a context, it removes all siblings visible to the coordinator.
-    pub fn for_delete(context: Option<VersionVector>, blind: BlindWrites) -> Result<Self, ContextRequired> {
+    pub(crate) fn for_delete(context: Option<VersionVector>, blind: BlindWrites) -> Result<Self, ContextRequired> {
         match (context, blind) {
             (Some(context), _) => Ok(Self::Covered(context)),
             (None, BlindWrites::Reject) => Err(ContextRequired),
@@ -156,7 +156,7 @@ impl Object {
     /// Returns whether `dot` is the only sibling. If it is not, returning the context without the siblings would let
     /// the client's next write erase an acknowledged value that it never saw.
     #[must_use]
-    pub fn is_only_sibling(&self, dot: Dot) -> bool {
+    pub(crate) fn is_only_sibling(&self, dot: Dot) -> bool {
         matches!(self.siblings(), [only] if only.dot == dot && only.payloads.len() == 1)
     }
 }

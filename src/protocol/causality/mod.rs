@@ -13,12 +13,8 @@
 mod actor;
 mod attempts;
 pub(crate) mod clock_steps;
-#[cfg(feature = "unstable")]
 pub mod clock_verdict;
-#[cfg(not(feature = "unstable"))]
-pub(crate) mod clock_verdict;
 mod codec;
-mod compat;
 mod context;
 mod drift;
 pub(crate) mod mergeable;
@@ -32,18 +28,20 @@ mod version_vector;
 #[cfg(test)]
 mod tests;
 
-pub use actor::{PeerRunRecord, PreviousRun, StartupDecision, actor_of, on_start, rollback_proof};
-pub use codec::{
-    RecordError, RecordHead, SiblingHead, decode_head, decode_object, decode_vector, digest_of_record, encode_object,
-    encode_vector, horizon_of_record,
-};
-pub use context::{ContextError, MAX_BATCH_CONTEXT_LEN, MAX_CONTEXT_LEN, TokenKeys, TokenKind};
-pub use drift::{ClockSample, Drift, DriftRule};
-pub use mint::{BlindWrites, ContextRequired, MintedWrite, NodeClock, Supersedes, TimestampLease, Write, write};
-pub use object::{Horizon, MergeRules, Merged, Object, Payload, Sibling};
-pub use recent::{Fingerprint, RECENT_MAX, RecentRequest, RecentRequests, RequestId};
+pub(crate) use actor::actor_of;
+pub use actor::{PeerRunRecord, PreviousRun, StartupDecision, on_start, rollback_proof};
+pub(crate) use codec::{RecordError, RecordHead, decode_head, decode_vector, encode_vector, horizon_of_record};
+pub use codec::{decode_object, digest_of_record, encode_object};
+pub(crate) use context::{ContextError, MAX_BATCH_CONTEXT_LEN};
+pub use context::{MAX_CONTEXT_LEN, TokenKeys, TokenKind};
+pub use drift::ClockSample;
+pub(crate) use drift::{Drift, DriftRule};
+pub(crate) use mint::{BlindWrites, MintedWrite};
+pub use mint::{ContextRequired, NodeClock, Supersedes, TimestampLease, Write, write};
+pub(crate) use object::Merged;
+pub use object::{Horizon, MergeRules, Object, Payload, Sibling};
+pub use recent::{Fingerprint, RequestId};
+pub(crate) use recent::{RecentRequest, RecentRequests};
 pub(crate) use register::{FREES_META, LOCK_META, RESERVED_META, ROOT_META};
 pub(crate) use touch::{ExpiryChange, touch};
 pub use version_vector::{Dot, VersionVector};
-
-pub use compat::*;

@@ -107,7 +107,7 @@ impl Horizon {
     /// Returns whether the horizon has passed on every clock within `drift` of `now`. A replica may then drop the
     /// object without coordination (modelled in `tests/models/expiry.rs`).
     #[must_use]
-    pub fn is_past(self, now: Wall, drift: Duration) -> bool {
+    pub(crate) fn is_past(self, now: Wall, drift: Duration) -> bool {
         let drift = whole_millis(drift);
         self != Self::NOTHING && self.0.saturating_add(drift) <= now.0 && self != Self::INFINITE
     }
@@ -243,18 +243,11 @@ impl Object {
         self.context.greatest_stamp()
     }
 
-    /// Returns the context if the object has exactly one value or tombstone. Responses that show a single sibling
-    /// (HEAD, `resolve=latest`) use this to avoid covering siblings that the client did not see.
-    #[must_use]
-    pub fn context_if_single_sibling(&self) -> Option<&VersionVector> {
-        matches!(self.siblings(), [only] if only.payloads.len() == 1).then_some(&self.context)
-    }
-
     /// Returns a copy without the values that have expired on every clock within `drift` of `now`, or `None` if there
     /// are none. The context and horizon are kept. Use it only as the base of a write; other objects keep their expired
     /// siblings, as does a linearizable key until a delete is chosen.
     #[must_use]
-    pub fn without_expired(&self, now: Wall, drift: Duration) -> Option<Self> {
+    pub(crate) fn without_expired(&self, now: Wall, drift: Duration) -> Option<Self> {
         let gone = |payload: &Payload| {
             !payload.is_tombstone() && payload.expires_at.is_some_and(|at| Horizon(at.0).is_past(now, drift))
         };
@@ -269,7 +262,7 @@ impl Object {
     }
 
     /// Returns the context entries whose actor has no current sibling. They serve only to suppress superseded versions.
-    pub fn unused_entries(&self) -> impl Iterator<Item = Dot> + '_ {
+    pub(crate) fn unused_entries(&self) -> impl Iterator<Item = Dot> + '_ {
         self.context
             .iter()
             .filter(|entry| self.siblings.binary_search_by_key(&entry.actor, |sibling| sibling.dot.actor).is_err())
@@ -358,7 +351,7 @@ impl Object {
     /// Returns a copy reduced to its last-write-wins sibling, or `None` if the rules change nothing. Identical replicas
     /// are never merged, so siblings from before a bucket became `lww` stay on disk until the next write.
     #[must_use]
-    pub fn resolved_by_lww(&self, rules: &MergeRules) -> Option<Self> {
+    pub(crate) fn resolved_by_lww(&self, rules: &MergeRules) -> Option<Self> {
         if !rules.last_write_wins || self.siblings.len() <= 1 {
             return None;
         }

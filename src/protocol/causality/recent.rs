@@ -10,7 +10,7 @@ use super::Dot;
 use crate::protocol::types::{ActorId, Stamp, Wall, whole_millis};
 
 /// Maximum number of request IDs per object.
-pub const RECENT_MAX: usize = 64;
+pub(crate) const RECENT_MAX: usize = 64;
 
 /// Hash of (Idempotency-Key, bucket, key).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

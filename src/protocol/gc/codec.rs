@@ -20,7 +20,7 @@ const VERSION: u8 = 1;
 
 /// Error from decoding a GC state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-pub enum GcStateError {
+pub(crate) enum GcStateError {
     /// The state was written by a newer release, or the bytes are not a GC state.
     #[error("unsupported tombstone GC state version {0}; it is damaged or was written by a newer release")]
     Version(u8),
@@ -32,7 +32,7 @@ pub enum GcStateError {
 impl GcState {
     /// Encodes the state for storage.
     #[must_use]
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(64);
         out.put_u8(VERSION);
         [self.epoch, self.sealed, self.drained, self.reported_sealed].iter().for_each(|epoch| out.put_u64(epoch.0));
@@ -59,7 +59,7 @@ impl GcState {
 
     /// Decodes the output of [`GcState::encode`]. Damage is an error, because an owner that fell back to an empty state
     /// would accept the stale objects it must reject.
-    pub fn decode(mut bytes: Bytes) -> Result<Self, GcStateError> {
+    pub(crate) fn decode(mut bytes: Bytes) -> Result<Self, GcStateError> {
         let version = bytes.try_get_u8().map_err(|_| GcStateError::Malformed)?;
         if version != VERSION {
             return Err(GcStateError::Version(version));
@@ -74,12 +74,12 @@ impl GcState {
 impl GcStateTransfer {
     /// Encodes the transfer for sending.
     #[must_use]
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         self.0.encode()
     }
 
     /// Decodes the output of [`GcStateTransfer::encode`], rejecting a state with a sealed but undropped round.
-    pub fn decode(bytes: Bytes) -> Result<Self, GcStateError> {
+    pub(crate) fn decode(bytes: Bytes) -> Result<Self, GcStateError> {
         GcState::decode(bytes)?.to_transfer().map_err(|_| GcStateError::Malformed)
     }
 

@@ -13,7 +13,7 @@ impl Epoch {
 
     /// Returns the next epoch in `layout`, or `None` if the layout is older than this epoch or either half overflows.
     #[must_use]
-    pub fn next_in_layout(self, layout: u64) -> Option<Self> {
+    pub(crate) fn next_in_layout(self, layout: u64) -> Option<Self> {
         let min = u64::from(u32::try_from(layout).ok()?) << 32;
         let next = self.0.max(min).checked_add(1)?;
         (next >> 32 == layout).then_some(Self(next))
@@ -22,7 +22,7 @@ impl Epoch {
     /// Returns the epoch before a layout's first round. Every node that knows the layout reads in this epoch or a later
     /// one, as if it had marked a round that never finishes.
     #[must_use]
-    pub fn of_layout(layout: u64) -> Self {
+    pub(crate) fn of_layout(layout: u64) -> Self {
         Self(u64::from(u32::try_from(layout).unwrap_or(u32::MAX)) << 32)
     }
 

@@ -14,7 +14,7 @@
 //! (`docs/decisions/0030`). For pruning, a mark confirms only that the local object covers the entries and needs none
 //! of them.
 //!
-//! Each owner keeps a [`GcState`] per partition. A driver calls [`plan`] to choose the next action and tracks a round
+//! Each owner keeps a `GcState` per partition. A driver calls [`plan`] to choose the next action and tracks a round
 //! with [`GcDriver`]. Any owner may drive, even concurrently with others. All durable state is on the owners, so any
 //! driver can finish another's round.
 //!
@@ -28,13 +28,12 @@
 //! - Dropped dots are stripped from incoming states until a round that began after all owners dropped them is sealed.
 //! - A new owner inherits the epochs and the dots to strip, but no marks.
 //!
-//! A state has at most [`MAX_GC_ROUNDS`] rounds of [`MAX_KEYS_PER_ROUND`] keys. This module does no I/O: `replica`
+//! A state has at most `MAX_GC_ROUNDS` rounds of `MAX_KEYS_PER_ROUND` keys. This module does no I/O: `replica`
 //! stores the state, and `repair` selects candidates and sends the requests.
 //!
 //! `dynamo::repair::gc` runs the rounds, among the members that `protocol::ring::changes::holders` names.
 
 mod codec;
-mod compat;
 mod driver;
 mod epoch;
 mod round;
@@ -43,13 +42,9 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use codec::GcStateError;
 pub use driver::{GcDriver, GcPlan, GcStep, plan};
 pub use epoch::Epoch;
-pub use round::{GcCandidate, GcRound, GcRoundId, MAX_KEYS_PER_ROUND};
-pub use state::{
-    GcMarkError, GcStage, GcState, GcStateTransfer, GcStatus, MAX_GC_ROUNDS, NoSuchRound, StaleEpochError,
-    UnfinishedGcRound,
-};
-
-pub use compat::*;
+pub use round::{GcCandidate, GcRound};
+pub(crate) use round::{GcRoundId, MAX_KEYS_PER_ROUND};
+pub use state::GcStage;
+pub(crate) use state::{GcMarkError, GcState, GcStateTransfer, GcStatus, MAX_GC_ROUNDS, NoSuchRound, StaleEpochError};

@@ -7,7 +7,7 @@ use crate::protocol::causality::Dot;
 use crate::protocol::types::Digest;
 
 /// Maximum number of keys per round, because marking reads all of them in one storage operation.
-pub const MAX_KEYS_PER_ROUND: usize = 256;
+pub(crate) const MAX_KEYS_PER_ROUND: usize = 256;
 
 /// Unique ID of a GC round. Ordered by epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -79,7 +79,7 @@ impl GcRound {
 
     /// Returns the number of objects that the round removes entirely.
     #[must_use]
-    pub fn deletions(&self) -> u64 {
+    pub(crate) fn deletions(&self) -> u64 {
         self.listed.iter().filter(|listed| listed.digest.is_some()).count() as u64
     }
 

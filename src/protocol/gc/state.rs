@@ -10,7 +10,7 @@ use crate::protocol::causality::{Dot, Object, VersionVector};
 use crate::protocol::types::Stamp;
 
 /// Maximum number of rounds in a [`GcState`]. Further rounds cannot be marked until some are finished or discarded.
-pub const MAX_GC_ROUNDS: usize = 16;
+pub(crate) const MAX_GC_ROUNDS: usize = 16;
 
 /// An owner's progress through a GC round.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -26,7 +26,7 @@ pub enum GcStage {
 /// GC state of one partition on an owner or hint holder. Each step's changes are flushed before the reply, in the same
 /// batch as its changes to objects.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct GcState {
+pub(crate) struct GcState {
     pub(super) epoch: Epoch,
     pub(super) sealed: Epoch,
     pub(super) drained: Epoch,
@@ -56,7 +56,7 @@ pub struct GcStatus {
 
 /// GC state that an existing owner sends to a new or stale one.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct GcStateTransfer(pub(super) GcState);
+pub(crate) struct GcStateTransfer(pub(super) GcState);
 
 /// Error for an object state read before the sealed GC epoch. The sender must read it again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
@@ -93,12 +93,12 @@ pub struct NoSuchRound;
 /// Error for a GC state that cannot be transferred, because a round is sealed but not yet dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[error("GC round {:?} is sealed but unfinished; it must be completed or discarded first", .0.epoch)]
-pub struct UnfinishedGcRound(pub GcRoundId);
+pub(crate) struct UnfinishedGcRound(pub(crate) GcRoundId);
 
 impl GcStateTransfer {
     /// Returns the sender's sealed epoch. An existing owner with a lower epoch has lost a mark and is stale.
     #[must_use]
-    pub const fn sealed(&self) -> Epoch {
+    pub(crate) const fn sealed(&self) -> Epoch {
         self.0.sealed
     }
 }
@@ -106,84 +106,73 @@ impl GcStateTransfer {
 impl GcState {
     /// Returns the current GC epoch. Sample it *before* reading an object.
     #[must_use]
-    pub const fn epoch(&self) -> Epoch {
+    pub(crate) const fn epoch(&self) -> Epoch {
         self.epoch
     }
 
     /// Returns the oldest epoch from which object states are accepted.
     #[must_use]
-    pub const fn sealed(&self) -> Epoch {
+    pub(crate) const fn sealed(&self) -> Epoch {
         self.sealed
-    }
-
-    /// Returns whether GC has never run on this partition, which is the common case.
-    #[must_use]
-    pub fn is_blank(&self) -> bool {
-        *self == Self::default()
-    }
-
-    /// Rejects a state that was read before the sealed epoch. Applies to all sources, including this node's own merges.
-    pub fn check_epoch(&self, read: Epoch) -> Result<(), StaleEpochError> {
-        if read < self.sealed { Err(StaleEpochError { read, sealed: self.sealed }) } else { Ok(()) }
     }
 
     /// Returns the oldest epoch from which a hint may be stored or used as the base of a write.
     #[must_use]
-    pub fn drained(&self) -> Epoch {
+    pub(crate) fn drained(&self) -> Epoch {
         self.sealed.max(self.drained)
     }
 
     /// Returns the highest epoch that any owner is known to have sealed.
     #[must_use]
-    pub fn highest_known_sealed(&self) -> Epoch {
+    pub(crate) fn highest_known_sealed(&self) -> Epoch {
         self.sealed.max(self.reported_sealed)
     }
 
     /// Starts rejecting states read before `sealed`, an epoch that some owner has sealed.
-    pub fn refuse_before(&mut self, sealed: Epoch) {
+    pub(crate) fn refuse_before(&mut self, sealed: Epoch) {
         self.sealed = self.sealed.max(sealed);
     }
 
     /// Records sealed and drained epochs reported by another node. Older hints are rejected from now on.
-    pub fn observe_epochs(&mut self, sealed: Epoch, drained: Epoch) {
+    pub(crate) fn observe_epochs(&mut self, sealed: Epoch, drained: Epoch) {
         self.reported_sealed = self.reported_sealed.max(sealed);
         self.drained = self.drained.max(sealed).max(drained);
     }
 
     /// Checks a stored hint before merging into it. Hints are drained before any owner seals, so an older one means
     /// that this directory was rolled back. Owners would reject that hint and anything merged with it.
-    pub fn check_stored_hint(&self, read: Epoch) -> Result<(), StaleEpochError> {
+    pub(crate) fn check_stored_hint(&self, read: Epoch) -> Result<(), StaleEpochError> {
         let sealed = self.highest_known_sealed();
         if read < sealed { Err(StaleEpochError { read, sealed }) } else { Ok(()) }
     }
 
     /// Rejects a new hint that was read before the drained epoch.
-    pub fn check_new_hint(&self, read: Epoch) -> Result<(), StaleEpochError> {
+    pub(crate) fn check_new_hint(&self, read: Epoch) -> Result<(), StaleEpochError> {
         let sealed = self.drained();
         if read < sealed { Err(StaleEpochError { read, sealed }) } else { Ok(()) }
     }
 
     /// Returns whether any sealed or dropped round has dots to strip.
     #[must_use]
-    pub fn strips_any_key(&self) -> bool {
+    pub(crate) fn strips_any_key(&self) -> bool {
         self.rounds.values().any(|round| round.stage > GcStage::Marked && !round.listed.is_empty())
     }
 
     /// Returns whether a sealed or dropped round has dots to strip from this key.
     #[must_use]
-    pub fn strips_key(&self, stored: &Bytes) -> bool {
+    pub(crate) fn strips_key(&self, stored: &Bytes) -> bool {
         self.rounds.values().any(|round| round.stage > GcStage::Marked && round.listed.contains_key(stored))
     }
 
     /// Returns whether an unfinished round includes this key, in which case nothing else may remove it.
     #[must_use]
-    pub fn is_pending_candidate(&self, stored: &Bytes) -> bool {
+    pub(crate) fn is_pending_candidate(&self, stored: &Bytes) -> bool {
         self.rounds.values().any(|round| round.stage < GcStage::Dropped && round.listed.contains_key(stored))
     }
 
     /// Strips the dots of sealed and dropped rounds from an incoming object. Returns `None` if it is unchanged.
     #[must_use]
-    pub fn strip_incoming(&self, stored: &Bytes, object: &Object) -> Option<Object> {
+    pub(crate) fn strip_incoming(&self, stored: &Bytes, object: &Object) -> Option<Object> {
         self.strip_from_stage(GcStage::Sealed, stored, object)
     }
 
@@ -192,7 +181,7 @@ impl GcState {
     /// Tombstones that are only sealed are still sent. A recovering replica that has not sealed the round needs them,
     /// and one that has will strip them itself.
     #[must_use]
-    pub fn strip_outgoing(&self, stored: &Bytes, object: &Object) -> Option<Object> {
+    pub(crate) fn strip_outgoing(&self, stored: &Bytes, object: &Object) -> Option<Object> {
         self.strip_from_stage(GcStage::Dropped, stored, object)
     }
 
@@ -205,7 +194,7 @@ impl GcState {
 
     /// Removes garbage-collected dots from a client's version vector. Every owner has seen them and the versions they
     /// covered are gone, so no replica needs to be queried for them.
-    pub fn strip_client_vector(&self, stored: &Bytes, shown: &mut VersionVector) {
+    pub(crate) fn strip_client_vector(&self, stored: &Bytes, shown: &mut VersionVector) {
         let dropped = self.dots_of(stored, GcStage::Dropped);
         if !dropped.is_empty() {
             let past = |entry: &Dot| dropped.iter().any(|dot| dot.actor == entry.actor && dot.stamp >= entry.stamp);
@@ -226,7 +215,7 @@ impl GcState {
 
     /// Marks a round and raises the epoch. Idempotent. `agrees` returns whether a candidate matches the local object,
     /// or whether nothing is stored if this node does not own the bucket.
-    pub fn mark(
+    pub(crate) fn mark(
         &mut self,
         round: &GcRound,
         live: Option<u64>,
@@ -260,12 +249,12 @@ impl GcState {
     }
 
     /// Starts rejecting hints read before `epoch`. The caller must ensure that none are still stored.
-    pub fn drain(&mut self, epoch: Epoch) {
+    pub(crate) fn drain(&mut self, epoch: Epoch) {
         self.drained = self.drained.max(epoch);
     }
 
     /// Seals a marked round. Any driver may request this once all owners have marked it and all hints are drained.
-    pub fn seal(&mut self, id: GcRoundId) -> Result<(), NoSuchRound> {
+    pub(crate) fn seal(&mut self, id: GcRoundId) -> Result<(), NoSuchRound> {
         let round = self.rounds.get_mut(&id).ok_or(NoSuchRound)?;
         if round.stage == GcStage::Marked {
             round.stage = GcStage::Sealed;
@@ -278,21 +267,21 @@ impl GcState {
 
     /// Drops a sealed round and returns the dots to remove, which must happen in the batch that saves this state. Any
     /// driver may request this once all owners have sealed the round.
-    pub fn drop_round(&mut self, id: GcRoundId) -> Result<&BTreeMap<Bytes, Vec<Dot>>, NoSuchRound> {
+    pub(crate) fn drop_round(&mut self, id: GcRoundId) -> Result<&BTreeMap<Bytes, Vec<Dot>>, NoSuchRound> {
         let round = self.rounds.get_mut(&id).filter(|round| round.stage > GcStage::Marked).ok_or(NoSuchRound)?;
         round.stage = GcStage::Dropped;
         Ok(&round.listed)
     }
 
     /// Abandons all rounds that are marked but not sealed, before an ownership change. No owner can then drop them.
-    pub fn abandon(&mut self) {
+    pub(crate) fn abandon(&mut self) {
         self.rounds.retain(|_, round| round.stage > GcStage::Marked);
     }
 
     /// Resets unfinished rounds when this store becomes an owner in `layout`. Rounds from an earlier period of
     /// ownership ended without it. The epoch is raised so that the store is not considered stale for missing older
     /// rounds.
-    pub fn begin_ownership(&mut self, layout: u64) {
+    pub(crate) fn begin_ownership(&mut self, layout: u64) {
         self.epoch = self.epoch.max(Epoch::of_layout(layout));
         self.rounds.retain(|_, round| round.stage == GcStage::Dropped);
     }
@@ -302,7 +291,7 @@ impl GcState {
     ///
     /// An abort can arrive late. If the round is sealed here, another driver has taken it over, so the abort is
     /// ignored.
-    pub fn forget(&mut self, id: GcRoundId, abandoned: bool) {
+    pub(crate) fn forget(&mut self, id: GcRoundId, abandoned: bool) {
         self.epoch = self.epoch.max(id.epoch);
         let kept = if abandoned { GcStage::Sealed } else { GcStage::Dropped };
         if self.rounds.get(&id).is_some_and(|round| round.stage < kept) {
@@ -311,38 +300,38 @@ impl GcState {
     }
 
     /// Returns the candidate keys of a recorded round.
-    pub fn candidate_keys(&self, id: GcRoundId) -> impl Iterator<Item = &Bytes> {
+    pub(crate) fn candidate_keys(&self, id: GcRoundId) -> impl Iterator<Item = &Bytes> {
         self.rounds.get(&id).into_iter().flat_map(|round| round.listed.keys())
     }
 
     /// Returns whether some round is sealed but not yet dropped.
     #[must_use]
-    pub fn is_sealing(&self) -> bool {
+    pub(crate) fn is_sealing(&self) -> bool {
         self.rounds.values().any(|round| round.stage == GcStage::Sealed)
     }
 
     /// Returns whether some round is marked but not yet sealed.
     #[must_use]
-    pub fn is_marked(&self) -> bool {
+    pub(crate) fn is_marked(&self) -> bool {
         self.rounds.values().any(|round| round.stage == GcStage::Marked)
     }
 
     /// Returns whether dropped dots are still stripped from incoming states, which lasts until a later round is sealed.
     #[must_use]
-    pub fn has_dropped_dots(&self) -> bool {
+    pub(crate) fn has_dropped_dots(&self) -> bool {
         self.rounds.values().any(|round| round.stage == GcStage::Dropped && !round.listed.is_empty())
     }
 
     /// Returns the status reported to GC drivers.
     #[must_use]
-    pub fn status(&self) -> GcStatus {
+    pub(crate) fn status(&self) -> GcStatus {
         let epoch = self.epoch;
         let sealed = self.sealed;
         GcStatus { epoch, sealed, rounds: self.rounds.iter().map(|(id, round)| (*id, round.stage)).collect() }
     }
 
     /// Exports the state that a new owner needs before it accepts objects. Rounds that are only marked are omitted.
-    pub fn to_transfer(&self) -> Result<GcStateTransfer, UnfinishedGcRound> {
+    pub(crate) fn to_transfer(&self) -> Result<GcStateTransfer, UnfinishedGcRound> {
         let GcStateTransfer(state) = self.to_unfinished_transfer();
         match state.rounds.iter().find(|(_, round)| round.stage == GcStage::Sealed) {
             Some((id, _)) => Err(UnfinishedGcRound(*id)),
@@ -358,7 +347,7 @@ impl GcState {
     }
 
     /// Merges GC state from another owner. Applying several transfers keeps the highest epochs.
-    pub fn apply_transfer(&mut self, GcStateTransfer(theirs): GcStateTransfer) {
+    pub(crate) fn apply_transfer(&mut self, GcStateTransfer(theirs): GcStateTransfer) {
         self.epoch = self.epoch.max(theirs.epoch);
         self.sealed = self.sealed.max(theirs.sealed);
         self.observe_epochs(theirs.reported_sealed, theirs.drained);

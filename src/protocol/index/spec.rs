@@ -67,10 +67,6 @@ impl IndexSpec {
         Self { scope: IndexScope::Group, ..self }
     }
 
-    pub(crate) fn has_wildcard(&self) -> bool {
-        self.fields.iter().flat_map(|field| field.split('/')).any(|name| name == WILDCARD)
-    }
-
     pub(crate) fn check(&self) -> Result<(), IndexError> {
         if !(1..=MAX_FIELDS).contains(&self.fields.len()) {
             return Err(IndexError::FieldCount(self.fields.len()));

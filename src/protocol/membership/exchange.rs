@@ -10,7 +10,7 @@ pub const KNOWN_MAX: usize = 1024;
 /// Approximate maximum size of a delta in bytes. A single value always fits.
 pub const DELTA_MAX: usize = 48 * 1024;
 /// Maximum number of removed node ids in a delta (8 KiB). Larger sets are sent in randomly chosen parts.
-pub const REMOVED_MAX: usize = 512;
+pub(crate) const REMOVED_MAX: usize = 512;
 const HEADER: usize = 48;
 
 /// The newest version of one node's state that a view contains. A zero run and version mean the node is unknown.

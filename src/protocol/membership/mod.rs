@@ -1,6 +1,6 @@
 //! Scuttlebutt gossip and the phi accrual failure detector.
 //!
-//! **Gossip.** Each node has a [`GossipState`]: a [`ProcessRun`] and versioned, named values. Only that node changes
+//! **Gossip.** Each node has a `GossipState`: a [`ProcessRun`] and versioned, named values. Only that node changes
 //! it, so states never need merging: the later run wins, and within a run the higher version. A [`GossipView`] contains
 //! all states a node knows, including its own. Two views are reconciled in up to four messages:
 //!
@@ -19,7 +19,7 @@
 //! peers. If it sees a later run of itself, or its generation with another boot nonce, a [`GossipEvent`] reports that
 //! its data directory was rolled back or copied.
 //!
-//! **Failure detection** ([`FailureDetector`]) uses only direct heartbeats, because indirect reports hide broken links
+//! **Failure detection** (`FailureDetector`) uses only direct heartbeats, because indirect reports hide broken links
 //! (scylla#8488). Liveness is local and is not gossiped. `degradation` finds the nodes that are up but slow, and
 //! `proximity` ranks them by distance.
 //!
@@ -29,7 +29,6 @@
 //! (scuttlebutt); Hayashibara et al., *The phi Accrual Failure Detector*; Cassandra's `Gossiper`; Quickwit's chitchat.
 
 mod choose;
-mod compat;
 pub(crate) mod degradation;
 mod exchange;
 mod phi;
@@ -41,10 +40,12 @@ mod tests;
 mod view;
 
 pub use choose::choose;
-pub use exchange::{DELTA_MAX, Delta, Digest, DigestEntry, DigestScope, KNOWN_MAX, NodeDelta, Push, REMOVED_MAX};
-pub use phi::{FailureDetector, Liveness, PhiRules};
-pub use process_run::{GENERATION_MAX, ProcessRun, next_generation};
-pub use state::{ENTRIES_MAX, Entry, GossipState, InvalidName, NAME_MAX, Name, SetValueError, VALUE_MAX};
-pub use view::{FORGET_AFTER, GossipEvent, GossipView, NODES_MAX, ViewHash};
-
-pub use compat::*;
+pub use exchange::{DELTA_MAX, Delta, Digest, KNOWN_MAX, NodeDelta, Push};
+pub(crate) use exchange::{DigestEntry, DigestScope, REMOVED_MAX};
+pub(crate) use phi::{FailureDetector, PhiRules};
+pub(crate) use process_run::GENERATION_MAX;
+pub use process_run::{ProcessRun, next_generation};
+pub(crate) use state::{ENTRIES_MAX, GossipState, NAME_MAX, SetValueError, VALUE_MAX};
+pub use state::{Entry, Name};
+pub(crate) use view::ViewHash;
+pub use view::{GossipEvent, GossipView};

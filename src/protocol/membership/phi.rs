@@ -13,19 +13,19 @@ use crate::protocol::types::{Mono, StoreId};
 
 /// Parameters of the failure detector.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct PhiRules {
+pub(crate) struct PhiRules {
     /// Phi at which a peer is marked down.
-    pub threshold: f64,
+    pub(crate) threshold: f64,
     /// Heartbeat interval, used as the initial estimate of the mean.
-    pub every: Duration,
+    pub(crate) every: Duration,
     /// Minimum standard deviation, since even a very regular link can lose two frames in a row.
-    pub least_deviation: Duration,
+    pub(crate) least_deviation: Duration,
     /// Cap on a sampled interval, so that a steadily slowing peer is eventually marked down.
-    pub longest: Duration,
+    pub(crate) longest: Duration,
     /// Number of intervals kept per peer.
-    pub window: usize,
+    pub(crate) window: usize,
     /// Gap between calls to the detector beyond which this node is assumed to have stalled.
-    pub stall: Duration,
+    pub(crate) stall: Duration,
 }
 
 impl Default for PhiRules {
@@ -44,7 +44,7 @@ impl Default for PhiRules {
 
 /// The failure detector's assessment of a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Liveness {
+pub(crate) enum Liveness {
     /// No heartbeat has arrived, and the peer has not timed out yet.
     Unheard,
     /// The peer answers heartbeats.
@@ -82,7 +82,7 @@ impl HeartbeatHistory {
 /// Phi accrual failure detector for a node's peers. Report heartbeats and connection failures as they occur, and call
 /// [`Self::detect_failures`] about once per heartbeat interval.
 #[derive(Clone, Debug)]
-pub struct FailureDetector {
+pub(crate) struct FailureDetector {
     rules: PhiRules,
     peers: BTreeMap<StoreId, HeartbeatHistory>,
     /// Time of the last call, for detecting local stalls.
@@ -98,7 +98,7 @@ pub struct FailureDetector {
 impl FailureDetector {
     /// Creates a detector with no peers.
     #[must_use]
-    pub const fn new(rules: PhiRules) -> Self {
+    pub(crate) const fn new(rules: PhiRules) -> Self {
         Self {
             rules,
             peers: BTreeMap::new(),
@@ -110,19 +110,19 @@ impl FailureDetector {
     }
 
     /// Starts monitoring a peer, unless it is already monitored.
-    pub fn watch(&mut self, peer: StoreId, now: Mono) {
+    pub(crate) fn watch(&mut self, peer: StoreId, now: Mono) {
         self.detect_local_stall(now);
         let fresh = || HeartbeatHistory { liveness: Liveness::Unheard, last: now, intervals: VecDeque::new() };
         self.peers.entry(peer).or_insert_with(fresh);
     }
 
     /// Stops monitoring a peer.
-    pub fn forget(&mut self, peer: StoreId) {
+    pub(crate) fn forget(&mut self, peer: StoreId) {
         self.peers.remove(&peer);
     }
 
     /// Records a direct heartbeat. Returns `true` if this changed the peer to up.
-    pub fn heartbeat(&mut self, peer: StoreId, now: Mono) -> bool {
+    pub(crate) fn heartbeat(&mut self, peer: StoreId, now: Mono) -> bool {
         self.detect_local_stall(now);
         // Heartbeats queued during a local stall arrive in a burst, so do not sample them.
         let sample_after = self.resumed.map(|resumed| resumed + self.rules.longest);
@@ -143,14 +143,14 @@ impl FailureDetector {
     }
 
     /// Marks a peer down after a refused or reset connection. Returns `true` if it was not already down.
-    pub fn connection_failed(&mut self, peer: StoreId) -> bool {
+    pub(crate) fn connection_failed(&mut self, peer: StoreId) -> bool {
         let Some(watched) = self.peers.get_mut(&peer) else { return false };
         std::mem::replace(&mut watched.liveness, Liveness::Down) != Liveness::Down
     }
 
     /// Marks peers down whose phi has reached the threshold, and returns the newly failed ones. Time lost in a local
     /// stall does not count.
-    pub fn detect_failures(&mut self, now: Mono) -> Vec<StoreId> {
+    pub(crate) fn detect_failures(&mut self, now: Mono) -> Vec<StoreId> {
         self.detect_local_stall(now);
         let mut fallen = Vec::new();
         for (peer, watched) in &mut self.peers {
@@ -165,13 +165,14 @@ impl FailureDetector {
 
     /// Returns a peer's liveness; `Unheard` if it is not monitored.
     #[must_use]
-    pub fn liveness(&self, peer: StoreId) -> Liveness {
+    #[cfg(test)]
+    pub(crate) fn liveness(&self, peer: StoreId) -> Liveness {
         self.peers.get(&peer).map_or(Liveness::Unheard, |watched| watched.liveness)
     }
 
     /// Returns a peer's current phi, for display.
     #[must_use]
-    pub fn phi(&self, peer: StoreId, now: Mono) -> Option<f64> {
+    pub(crate) fn phi(&self, peer: StoreId, now: Mono) -> Option<f64> {
         let silence = |watched: &HeartbeatHistory| now.since(watched.last.max(self.resumed.unwrap_or_default()));
         self.peers.get(&peer).map(|watched| watched.phi(&self.rules, silence(watched)))
     }

@@ -12,7 +12,7 @@ pub struct ProcessRun {
 
 /// Generations at or above this value are treated as corrupt. No node restarts that often, and accepting one could
 /// leave its node unable to exceed it.
-pub const GENERATION_MAX: u64 = 1 << 48;
+pub(crate) const GENERATION_MAX: u64 = 1 << 48;
 
 /// Returns a generation above both the stored one and any reported by peers, so that a node on a restored data
 /// directory can still supersede its old gossip state.

@@ -10,11 +10,11 @@ use super::ProcessRun;
 use crate::protocol::types::NodeId;
 
 /// Maximum length of a gossip value's name in bytes: enough for a prefixed bucket name.
-pub const NAME_MAX: usize = 160;
+pub(crate) const NAME_MAX: usize = 160;
 /// Maximum size of a gossip value in bytes.
-pub const VALUE_MAX: usize = 16 * 1024;
+pub(crate) const VALUE_MAX: usize = 16 * 1024;
 /// Maximum number of gossip values per node.
-pub const ENTRIES_MAX: usize = 1024;
+pub(crate) const ENTRIES_MAX: usize = 1024;
 
 /// Name of a gossip value: 1 to 160 bytes of text. Nodes relay names they do not know, so newer releases can add
 /// values.

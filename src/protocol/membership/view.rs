@@ -16,10 +16,10 @@ use super::{SetValueError, next_generation};
 use crate::protocol::types::{Mono, NodeId};
 
 /// Size at which a view stops admitting non-members.
-pub const NODES_MAX: usize = 4096;
+pub(crate) const NODES_MAX: usize = 4096;
 /// Inactivity after which a non-member expires from the view. A node waiting to join must update a value more often
 /// than this.
-pub const FORGET_AFTER: Duration = Duration::from_secs(3600);
+pub(crate) const FORGET_AFTER: Duration = Duration::from_secs(3600);
 
 /// Hash of a whole gossip view. It opens an exchange, which ends there if both hashes match.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -120,7 +120,7 @@ impl GossipView {
 
     /// Returns whether a node was permanently removed.
     #[must_use]
-    pub fn is_removed(&self, node: NodeId) -> bool {
+    pub(crate) fn is_removed(&self, node: NodeId) -> bool {
         self.removed.contains(&node)
     }
 
@@ -163,7 +163,7 @@ impl GossipView {
 
     /// Sets the members of the live layouts, then expires and returns non-members inactive for [`FORGET_AFTER`]. Call
     /// about once a minute: overdue entries are not sent to peers, but affect the hash until this call.
-    pub fn expire_non_members(&mut self, members: BTreeSet<NodeId>, now: Mono) -> Vec<NodeId> {
+    pub(crate) fn expire_non_members(&mut self, members: BTreeSet<NodeId>, now: Mono) -> Vec<NodeId> {
         self.members = Some(members);
         let old: Vec<NodeId> =
             self.states.iter().filter(|(n, entry)| self.is_expired(**n, entry.age(now))).map(|(n, _)| *n).collect();

@@ -24,7 +24,7 @@ const HOUR: u64 = 3_600_000;
 
 /// Returns the hour under which an object with this maximum expiry time is indexed.
 #[must_use]
-pub fn hour_of(horizon: Horizon) -> u32 {
+pub(crate) fn hour_of(horizon: Horizon) -> u32 {
     match horizon {
         Horizon::INFINITE => NO_EXPIRY_HOUR,
         Horizon(ms) => u32::try_from(ms / HOUR).unwrap_or(NO_EXPIRY_HOUR),
@@ -33,14 +33,14 @@ pub fn hour_of(horizon: Horizon) -> u32 {
 
 /// Returns the earliest expiry hour included in comparisons at `now`.
 #[must_use]
-pub fn first_hour(now: Wall) -> u32 {
+pub(crate) fn first_hour(now: Wall) -> u32 {
     u32::try_from(now.0 / HOUR).unwrap_or(NO_EXPIRY_HOUR)
 }
 
 /// Returns the earliest expiry hour whose objects must be kept at `now`. Earlier hours ended at least `linger` ago,
 /// which must be at least `max_clock_drift`. The result is always below [`NO_EXPIRY_HOUR`].
 #[must_use]
-pub fn first_retained_hour(now: Wall, linger: Duration) -> u32 {
+pub(crate) fn first_retained_hour(now: Wall, linger: Duration) -> u32 {
     let linger = whole_millis(linger);
     first_hour(Wall(now.0.saturating_sub(linger))).min(NO_EXPIRY_HOUR - 1)
 }

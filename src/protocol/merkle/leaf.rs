@@ -10,7 +10,7 @@ pub const LEAVES: usize = 256;
 
 /// Returns a key's leaf: the eight token bits after those that select the partition.
 #[must_use]
-pub fn leaf_of(token: Token, partition_bits: u32) -> u8 {
+pub(crate) fn leaf_of(token: Token, partition_bits: u32) -> u8 {
     (token.0.checked_shl(partition_bits).unwrap_or(0) >> 56) as u8
 }
 

@@ -11,13 +11,13 @@ use super::tree::Root;
 use crate::protocol::types::PartitionId;
 
 /// Maximum number of tree nodes queried per request.
-pub const NODES_MAX: usize = 600;
+pub(crate) const NODES_MAX: usize = 600;
 /// Maximum number of partitions per root comparison.
-pub const ROOTS_MAX: usize = 4096;
+pub(crate) const ROOTS_MAX: usize = 4096;
 /// Maximum request size in bytes.
-pub const REQUEST_MAX: usize = 48 * 1024;
+pub(crate) const REQUEST_MAX: usize = 48 * 1024;
 /// Maximum reply size in bytes.
-pub const REPLY_MAX: usize = 64 * 1024;
+pub(crate) const REPLY_MAX: usize = 64 * 1024;
 /// Maximum number of keys listed per tree node. Larger nodes are compared by their children.
 pub(super) const KEYS_MAX: usize = 256;
 /// Maximum number of placement classes per message.
@@ -55,7 +55,7 @@ pub struct CompareParams {
 impl CompareParams {
     /// Returns whether objects with this placement class and expiry hour are compared.
     #[must_use]
-    pub fn includes(&self, class: u16, hour: u32) -> bool {
+    pub(crate) fn includes(&self, class: u16, hour: u32) -> bool {
         hour >= self.first && self.classes.contains(&class)
     }
 

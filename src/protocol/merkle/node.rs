@@ -8,9 +8,9 @@ use std::ops::Range;
 use super::leaf::LEAVES;
 
 /// The depth of the leaves.
-pub const LEAF_DEPTH: u32 = 4;
+pub(crate) const LEAF_DEPTH: u32 = 4;
 /// Maximum depth, which uses 32 hash bits below a leaf.
-pub const MAX_DEPTH: u32 = LEAF_DEPTH + 16;
+pub(crate) const MAX_DEPTH: u32 = LEAF_DEPTH + 16;
 
 /// ID of a tree node: a leading 1 bit, then two bits per level below the root.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -33,7 +33,7 @@ impl Position {
 
 impl MerkleNode {
     /// Root node, which spans the whole partition.
-    pub const ROOT: Self = Self(1);
+    pub(crate) const ROOT: Self = Self(1);
 
     /// Decodes a node ID, or returns `None` if it is invalid.
     #[must_use]
@@ -56,7 +56,7 @@ impl MerkleNode {
 
     /// Returns whether the node is above the leaves, so that its children can be summed without scanning keys.
     #[must_use]
-    pub const fn is_above_leaves(self) -> bool {
+    pub(crate) const fn is_above_leaves(self) -> bool {
         self.depth() < LEAF_DEPTH
     }
 

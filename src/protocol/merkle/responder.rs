@@ -19,7 +19,11 @@ const NAMES_MAX: usize = REPLY_MAX / 4;
 
 /// Compares the initiator's roots with the local ones. `root_of` returns a partition's root under the request's
 /// parameters, or `None` if it is unavailable. `first` is this node's earliest compared expiry hour.
-pub fn answer_roots(roots: &Roots, first: u32, mut root_of: impl FnMut(PartitionId) -> Option<Root>) -> RootsReply {
+pub(crate) fn answer_roots(
+    roots: &Roots,
+    first: u32,
+    mut root_of: impl FnMut(PartitionId) -> Option<Root>,
+) -> RootsReply {
     if roots.roots.len() > ROOTS_MAX || !roots.terms.is_within_limits() {
         return RootsReply::Malformed;
     }
@@ -43,7 +47,7 @@ pub fn answer_roots(roots: &Roots, first: u32, mut root_of: impl FnMut(Partition
 /// Builder of the reply to one request. For each partition, read the data described by [`Self::next_read`] and pass it
 /// to [`Self::read`]. Then call [`Self::reply`].
 #[derive(Debug)]
-pub struct MerkleResponder<'a> {
+pub(crate) struct MerkleResponder<'a> {
     request: &'a MerkleRequest,
     salt: Salt,
     answers: Vec<Option<Vec<MerkleAnswer>>>,
@@ -53,7 +57,7 @@ pub struct MerkleResponder<'a> {
 impl<'a> MerkleResponder<'a> {
     /// Validates `request` against the limits and `first`, this node's earliest compared expiry hour. `Err` contains
     /// the reply to send immediately.
-    pub fn new(request: &'a MerkleRequest, first: u32) -> Result<Self, MerkleReply> {
+    pub(crate) fn new(request: &'a MerkleRequest, first: u32) -> Result<Self, MerkleReply> {
         if !is_well_formed(request) {
             return Err(MerkleReply::Malformed);
         }
@@ -68,7 +72,7 @@ impl<'a> MerkleResponder<'a> {
 
     /// Returns the data to read for the next partition, or `None` when all are answered.
     #[must_use]
-    pub fn next_read(&self) -> Option<MerkleReadPlan> {
+    pub(crate) fn next_read(&self) -> Option<MerkleReadPlan> {
         let (partition, questions) = self.request.parts.get(self.answers.len())?;
         let mut wanted = MerkleReadPlan { partition: *partition, tree: false, nodes: Vec::new() };
         for question in questions {
@@ -82,7 +86,7 @@ impl<'a> MerkleResponder<'a> {
     }
 
     /// Answers the queries for the next partition. Pass `None` if it could not be read.
-    pub fn read(&mut self, read: Option<&MerkleReadResult>) {
+    pub(crate) fn read(&mut self, read: Option<&MerkleReadResult>) {
         let request = self.request;
         let Some((_, questions)) = request.parts.get(self.answers.len()) else { return };
         let answers = read.and_then(|read| questions.iter().map(|question| self.answer(question, read)).collect());
@@ -91,7 +95,7 @@ impl<'a> MerkleResponder<'a> {
 
     /// Returns the finished reply.
     #[must_use]
-    pub fn reply(self) -> MerkleReply {
+    pub(crate) fn reply(self) -> MerkleReply {
         MerkleReply::Answers(self.answers)
     }
 

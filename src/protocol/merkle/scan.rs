@@ -15,44 +15,44 @@ use super::tree::Tree;
 use crate::protocol::types::{Digest, PartitionId};
 
 /// Maximum bytes of keys buffered by a scan, including per-key overhead.
-pub const MAX_SCAN_BYTES: usize = 4 << 20;
+pub(crate) const MAX_SCAN_BYTES: usize = 4 << 20;
 const PER_KEY_OVERHEAD: usize = 64;
 
 /// Key index entry, the input of a scan.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct MerkleEntry {
+pub(crate) struct MerkleEntry {
     /// The stored key.
-    pub stored: Bytes,
+    pub(crate) stored: Bytes,
     /// The object's digest.
-    pub digest: Digest,
+    pub(crate) digest: Digest,
     /// The key's Merkle leaf.
-    pub leaf: u8,
+    pub(crate) leaf: u8,
     /// Placement class under which the key is indexed.
-    pub class: u16,
+    pub(crate) class: u16,
     /// Expiry hour under which the key is indexed.
-    pub hour: u32,
+    pub(crate) hour: u32,
     /// Whether the key is excluded because it was written so recently that replication may be in flight.
-    pub is_fresh: bool,
+    pub(crate) is_fresh: bool,
 }
 
 /// Data to read from one partition for a comparison step.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct MerkleReadPlan {
+pub(crate) struct MerkleReadPlan {
     /// The partition.
-    pub partition: PartitionId,
+    pub(crate) partition: PartitionId,
     /// Whether the partition's stored leaves are needed.
-    pub tree: bool,
+    pub(crate) tree: bool,
     /// Tree nodes whose keys must be scanned, each with the maximum number to list. Empty if no scan is needed.
-    pub nodes: Vec<(MerkleNode, usize)>,
+    pub(crate) nodes: Vec<(MerkleNode, usize)>,
 }
 
 /// Data read for a [`MerkleReadPlan`].
 #[derive(Clone, Debug, Default)]
-pub struct MerkleReadResult {
+pub(crate) struct MerkleReadResult {
     /// Stored leaves included in the comparison, if requested.
-    pub tree: Option<Tree>,
+    pub(crate) tree: Option<Tree>,
     /// Completed scan of the partition's keys, if requested.
-    pub survey: Option<MerkleScan>,
+    pub(crate) survey: Option<MerkleScan>,
 }
 
 #[derive(Clone, Debug)]
@@ -101,7 +101,7 @@ pub(super) struct ScannedNode {
 
 /// Accumulator of child sums and key lists for selected tree nodes.
 #[derive(Clone, Debug)]
-pub struct MerkleScan {
+pub(crate) struct MerkleScan {
     terms: CompareParams,
     salt: Salt,
     nodes: BTreeMap<MerkleNode, ScannedNode>,
@@ -113,7 +113,7 @@ pub struct MerkleScan {
 impl MerkleReadPlan {
     /// Creates an empty scan for the planned nodes.
     #[must_use]
-    pub fn start_scan(&self, params: &CompareParams) -> MerkleScan {
+    pub(crate) fn start_scan(&self, params: &CompareParams) -> MerkleScan {
         MerkleScan::new(params, &self.nodes, MAX_SCAN_BYTES)
     }
 }
@@ -132,12 +132,12 @@ impl MerkleScan {
 
     /// Returns whether the scan needs keys from this leaf. The caller may skip other leaves.
     #[must_use]
-    pub const fn needs_leaf(&self, leaf: u8) -> bool {
+    pub(crate) const fn needs_leaf(&self, leaf: u8) -> bool {
         self.leaves[leaf as usize]
     }
 
     /// Adds a key if the comparison includes it and it belongs to a selected node.
-    pub fn offer(&mut self, entry: &MerkleEntry) {
+    pub(crate) fn offer(&mut self, entry: &MerkleEntry) {
         if !self.needs_leaf(entry.leaf) || !self.terms.includes(entry.class, entry.hour) {
             return;
         }

@@ -40,19 +40,19 @@ pub enum Exchange {
 
 /// A key that differs.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Difference {
+pub(crate) struct Difference {
     /// The key's partition.
-    pub partition: PartitionId,
+    pub(crate) partition: PartitionId,
     /// The stored key. It may come from the peer, so validate it as untrusted input.
-    pub stored: Bytes,
+    pub(crate) stored: Bytes,
     /// Transfer that repairs the key.
-    pub exchange: Exchange,
+    pub(crate) exchange: Exchange,
 }
 
 /// Error for a reply that does not match its request. It aborts the walk and leaves its partitions unfinished.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("invalid reply to a Merkle comparison: {0}")]
-pub struct InvalidMerkleReply(pub &'static str);
+pub(crate) struct InvalidMerkleReply(pub(crate) &'static str);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct PendingNode {
@@ -71,7 +71,7 @@ struct SentQuery {
 
 /// State machine that descends the Merkle trees of differing partitions to find the differing keys.
 #[derive(Debug)]
-pub struct Walk {
+pub(crate) struct Walk {
     params: CompareParams,
     salt: Salt,
     open: Vec<PendingNode>,
@@ -86,7 +86,7 @@ pub struct Walk {
 impl Walk {
     /// Starts a walk over the partitions whose roots differ.
     #[must_use]
-    pub fn new(terms: CompareParams, differ: impl IntoIterator<Item = PartitionId>) -> Self {
+    pub(crate) fn new(terms: CompareParams, differ: impl IntoIterator<Item = PartitionId>) -> Self {
         let open = |partition| PendingNode { partition, node: MerkleNode::ROOT, split: false };
         let mut open: Vec<PendingNode> = differ.into_iter().map(open).collect();
         open.reverse();
@@ -98,7 +98,10 @@ impl Walk {
     /// Starts a walk below leaves that differ.
     pub(crate) fn below(terms: CompareParams, leaves: &DifferingLeaves) -> Self {
         let mut walk = Self::new(terms, []);
-        walk.descend_into(leaves);
+        for (partition, leaves) in leaves.iter().rev() {
+            let nodes = leaves.iter().map(|leaf| Position::new(leaf, 0).at(LEAF_DEPTH));
+            walk.open.extend(nodes.map(|node| PendingNode { partition: *partition, node, split: false }));
+        }
         walk
     }
 
@@ -112,14 +115,6 @@ impl Walk {
         self.leaves.take().unwrap_or_default()
     }
 
-    /// Continues the walk below `leaves`.
-    pub(crate) fn descend_into(&mut self, leaves: &DifferingLeaves) {
-        for (partition, leaves) in leaves.iter().rev() {
-            let nodes = leaves.iter().map(|leaf| Position::new(leaf, 0).at(LEAF_DEPTH));
-            self.open.extend(nodes.map(|node| PendingNode { partition: *partition, node, split: false }));
-        }
-    }
-
     /// Records partitions that were not fully compared below the leaves.
     pub(crate) fn mark_unfinished(&mut self, partitions: &BTreeSet<PartitionId>) {
         self.unfinished.extend(partitions);
@@ -127,19 +122,19 @@ impl Walk {
 
     /// Returns the comparison parameters.
     #[must_use]
-    pub const fn params(&self) -> &CompareParams {
+    pub(crate) const fn params(&self) -> &CompareParams {
         &self.params
     }
 
     /// Returns the partitions that may have undiscovered differences.
     #[must_use]
-    pub const fn unfinished(&self) -> &BTreeSet<PartitionId> {
+    pub(crate) const fn unfinished(&self) -> &BTreeSet<PartitionId> {
         &self.unfinished
     }
 
     /// Returns the local data needed for the next request, or nothing when the walk is over. Aborts the walk if
     /// `first`, the earliest compared expiry hour, has advanced, because expired objects may then legitimately differ.
-    pub fn next_reads(&mut self, first: u32) -> Vec<MerkleReadPlan> {
+    pub(crate) fn next_reads(&mut self, first: u32) -> Vec<MerkleReadPlan> {
         self.requeue();
         if first > self.params.first {
             self.abort();
@@ -168,7 +163,7 @@ impl Walk {
 
     /// Builds the next request from the data read. Partitions missing from `read` are marked unfinished. If it returns
     /// `None`, continue with [`Walk::next_reads`].
-    pub fn build_request(&mut self, read: &BTreeMap<PartitionId, MerkleReadResult>) -> Option<MerkleRequest> {
+    pub(crate) fn build_request(&mut self, read: &BTreeMap<PartitionId, MerkleReadResult>) -> Option<MerkleRequest> {
         let mut request = MerkleRequest { terms: self.params.clone(), parts: Vec::new() };
         let mut capacity = REQUEST_MAX - REQUEST_OVERHEAD;
         for open in std::mem::take(&mut self.taken) {
@@ -215,7 +210,7 @@ impl Walk {
     }
 
     /// Processes a reply and returns the differences it reveals.
-    pub fn handle_reply(&mut self, reply: MerkleReply) -> Result<Vec<Difference>, InvalidMerkleReply> {
+    pub(crate) fn handle_reply(&mut self, reply: MerkleReply) -> Result<Vec<Difference>, InvalidMerkleReply> {
         let partitions: BTreeSet<PartitionId> = self.sent.iter().map(|query| query.open.partition).collect();
         let found = match reply {
             MerkleReply::Answers(parts) => self.process_answers(parts),
@@ -237,7 +232,7 @@ impl Walk {
     }
 
     /// Requeues the outstanding queries after a lost reply.
-    pub fn requeue(&mut self) {
+    pub(crate) fn requeue(&mut self) {
         self.open.append(&mut self.taken);
         self.open.extend(self.sent.drain(..).map(|query| query.open));
     }
@@ -248,7 +243,7 @@ impl Walk {
     }
 
     /// Aborts the walk and marks all pending partitions unfinished.
-    pub fn abort(&mut self) {
+    pub(crate) fn abort(&mut self) {
         self.requeue();
         self.unfinished.extend(self.open.drain(..).map(|open| open.partition));
         self.unfinished.extend(self.leaves.take().into_iter().flat_map(BTreeMap::into_keys));

@@ -6,24 +6,24 @@ use crate::protocol::types::whole_micros;
 
 /// An exponential backoff policy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Backoff {
+pub(crate) struct Backoff {
     /// Maximum delay before the first retry.
-    pub base: Duration,
+    pub(crate) base: Duration,
     /// Maximum delay before any retry.
-    pub cap: Duration,
+    pub(crate) cap: Duration,
 }
 
 impl Backoff {
     /// Returns the maximum delay before retry `attempt` (zero-based). It doubles with each attempt, up to the cap.
     #[must_use]
-    pub fn ceiling(self, attempt: u32) -> Duration {
+    pub(crate) fn ceiling(self, attempt: u32) -> Duration {
         self.base.saturating_mul(1u32.checked_shl(attempt).unwrap_or(u32::MAX)).min(self.cap)
     }
 
     /// Returns the delay before retry `attempt` (zero-based), chosen by `random` uniformly between zero and the
     /// ceiling.
     #[must_use]
-    pub fn delay(self, attempt: u32, random: u64) -> Duration {
+    pub(crate) fn delay(self, attempt: u32, random: u64) -> Duration {
         let ceiling = whole_micros(self.ceiling(attempt));
         // The high half of the product spreads the bits evenly over 0..=ceiling, without a division.
         Duration::from_micros(u64::try_from((u128::from(random) * (u128::from(ceiling) + 1)) >> 64).unwrap_or(ceiling))

@@ -9,7 +9,7 @@ const UNITS_PER_TOKEN: u128 = 1_000_000;
 
 /// A token bucket. It uses integer arithmetic, so it does not drift or depend on how often it is polled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct TokenBucket {
+pub(crate) struct TokenBucket {
     per_second: u64,
     burst: u64,
     level: u128,
@@ -19,13 +19,13 @@ pub struct TokenBucket {
 impl TokenBucket {
     /// Creates a full bucket of `burst` tokens that refills at `per_second`.
     #[must_use]
-    pub fn new(per_second: u64, burst: u64, now: Mono) -> Self {
+    pub(crate) fn new(per_second: u64, burst: u64, now: Mono) -> Self {
         Self { per_second, burst, level: u128::from(burst) * UNITS_PER_TOKEN, last_refill: now }
     }
 
     /// Takes `tokens`, or takes none and returns the time to wait. The wait is [`Duration::MAX`] if the request can
     /// never succeed.
-    pub fn take(&mut self, now: Mono, tokens: u64) -> Result<(), Duration> {
+    pub(crate) fn take(&mut self, now: Mono, tokens: u64) -> Result<(), Duration> {
         self.fill(now);
         let wanted = u128::from(tokens) * UNITS_PER_TOKEN;
         if wanted <= self.level {
@@ -40,7 +40,7 @@ impl TokenBucket {
     }
 
     /// Returns the number of whole tokens available.
-    pub fn available(&mut self, now: Mono) -> u64 {
+    pub(crate) fn available(&mut self, now: Mono) -> u64 {
         self.fill(now);
         u64::try_from(self.level / UNITS_PER_TOKEN).unwrap_or(u64::MAX)
     }

@@ -3,7 +3,7 @@
 /// A retry budget, as in Finagle. Each request earns a fraction of a credit and each retry or hedge spends a whole one,
 /// so a failing system sees at most that fraction of extra load, plus a small reserve.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Budget {
+pub(crate) struct Budget {
     per_mille: u64,
     reserve: u64,
     /// The balance in thousandths of a credit.
@@ -13,24 +13,24 @@ pub struct Budget {
 impl Budget {
     /// Creates a budget of `per_mille` extra requests per thousand, with an initial burst of `reserve`.
     #[must_use]
-    pub const fn new(per_mille: u32, reserve: u32) -> Self {
+    pub(crate) const fn new(per_mille: u32, reserve: u32) -> Self {
         let reserve = reserve as u64 * 1000;
         Self { per_mille: per_mille as u64, reserve, saved: reserve }
     }
 
     /// Creates the budget for hedged reads: 5% extra requests, with a reserve of 10.
     #[must_use]
-    pub const fn hedging() -> Self {
+    pub(crate) const fn hedging() -> Self {
         Self::new(50, 10)
     }
 
     /// Credits the budget for one regular request.
-    pub fn deposit(&mut self) {
+    pub(crate) fn deposit(&mut self) {
         self.saved = (self.saved + self.per_mille).min(self.reserve.max(1000));
     }
 
     /// Spends one credit on a retry or hedge. Returns `false` if none is available.
-    pub fn spend(&mut self) -> bool {
+    pub(crate) fn spend(&mut self) -> bool {
         let enough = self.saved >= 1000;
         if enough {
             self.saved -= 1000;

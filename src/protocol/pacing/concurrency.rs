@@ -25,7 +25,7 @@ const RATE_WINDOW: f64 = 80.0;
 /// all. If even the fastest is well above the baseline, there is a queue somewhere: CPU, storage or another node.
 /// Lowering concurrency then costs no throughput and lets other work run sooner.
 #[derive(Clone, PartialEq, Debug)]
-pub struct ConcurrencyLimit {
+pub(crate) struct ConcurrencyLimit {
     limit: usize,
     /// Operations completed per second under load.
     rate: f64,
@@ -41,15 +41,15 @@ pub struct ConcurrencyLimit {
 
 /// Load statistics for one sampling interval.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct LoadSample {
+pub(crate) struct LoadSample {
     /// The baseline latency, measured at low concurrency.
-    pub usual: Duration,
+    pub(crate) usual: Duration,
     /// The smallest latency above the baseline, or `None` if no operation completed.
-    pub quickest: Option<Duration>,
+    pub(crate) quickest: Option<Duration>,
     /// Number of operations completed.
-    pub ended: u64,
+    pub(crate) ended: u64,
     /// Number of operations in the admission queue.
-    pub waiting: usize,
+    pub(crate) waiting: usize,
 }
 
 impl Default for ConcurrencyLimit {
@@ -60,25 +60,25 @@ impl Default for ConcurrencyLimit {
 
 impl ConcurrencyLimit {
     /// The minimum limit: high enough to keep all processors busy, and low enough to measure the baseline latency.
-    pub const LEAST: usize = 64;
+    pub(crate) const LEAST: usize = 64;
     /// The initial limit.
-    pub const FIRST: usize = 256;
+    pub(crate) const FIRST: usize = 256;
 
     /// Returns the maximum number of concurrent operations.
     #[must_use]
-    pub const fn limit(&self) -> usize {
+    pub(crate) const fn limit(&self) -> usize {
         self.limit
     }
 
     /// Returns the number of operations that may queue and still start in time, or `None` if the queue is unbounded.
     #[must_use]
-    pub fn queue_capacity(&self) -> Option<usize> {
+    pub(crate) fn queue_capacity(&self) -> Option<usize> {
         let min = if self.rate_samples < RATE_WINDOW { INITIAL_QUEUE_CAPACITY } else { Self::LEAST };
         self.overloaded.then(|| min.max((self.rate * TARGET_QUEUE_WAIT.as_secs_f64()) as usize))
     }
 
     /// Updates the limit from a sample that covers an interval of length `time`.
-    pub fn on_sample(&mut self, seen: &LoadSample, time: Duration) {
+    pub(crate) fn on_sample(&mut self, seen: &LoadSample, time: Duration) {
         if seen.waiting > 0 || !self.overloaded {
             let rate = seen.ended as f64 / time.as_secs_f64().max(0.001);
             self.rate_samples = RATE_WINDOW.min(self.rate_samples + 1.0);

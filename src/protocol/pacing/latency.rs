@@ -11,7 +11,7 @@ const MIN_SAMPLES: usize = 16;
 
 /// A sliding window of one peer's response latencies. Quantiles are cached and recomputed every 16 samples.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct LatencyWindow {
+pub(crate) struct LatencyWindow {
     /// Ring buffer of latencies in microseconds.
     samples: Vec<u32>,
     next: usize,
@@ -21,14 +21,8 @@ pub struct LatencyWindow {
 }
 
 impl LatencyWindow {
-    /// Creates an empty window.
-    #[must_use]
-    pub const fn new() -> Self {
-        Self { samples: Vec::new(), next: 0, since: 0, median: None, p95: None }
-    }
-
     /// Records a response latency, capped at about 71 minutes.
-    pub fn record(&mut self, took: Duration) {
+    pub(crate) fn record(&mut self, took: Duration) {
         let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
         if self.samples.len() < WINDOW_SIZE {
             self.samples.push(micros);
@@ -51,13 +45,13 @@ impl LatencyWindow {
 
     /// Returns the median latency, used to rank peers, or `None` if there are too few samples.
     #[must_use]
-    pub fn median(&self) -> Option<Duration> {
+    pub(crate) fn median(&self) -> Option<Duration> {
         self.median.map(|micros| Duration::from_micros(micros.into()))
     }
 
     /// Returns the 95th percentile latency, used as the hedge delay, or `None` if there are too few samples.
     #[must_use]
-    pub fn p95(&self) -> Option<Duration> {
+    pub(crate) fn p95(&self) -> Option<Duration> {
         self.p95.map(|micros| Duration::from_micros(micros.into()))
     }
 }
@@ -70,7 +64,7 @@ mod tests {
 
     #[test]
     fn quantiles_cover_the_last_128_samples() {
-        let mut window = LatencyWindow::new();
+        let mut window = LatencyWindow::default();
         (1..=15).for_each(|ms| window.record(Duration::from_millis(ms)));
         assert_eq!((window.median(), window.p95()), (None, None));
         (16..=128).for_each(|ms| window.record(Duration::from_millis(ms)));
@@ -85,7 +79,7 @@ mod tests {
         fn p95_is_the_smallest_bound_on_95_percent_of_samples(
             blocks in 1usize..20, samples in proptest::collection::vec(any::<u32>(), 320),
         ) {
-            let mut window = LatencyWindow::new();
+            let mut window = LatencyWindow::default();
             let samples = &samples[..blocks * 16];
             samples.iter().for_each(|micros| window.record(Duration::from_micros((*micros).into())));
             let kept = &samples[samples.len().saturating_sub(WINDOW_SIZE)..];

@@ -4,7 +4,6 @@
 //! - [`Budget`]: a cap on retries and hedged requests.
 //! - [`TokenBucket`]: rate limits.
 //! - `SharedRate`: one node's part of a rate limit for the whole cluster.
-//! - [`Breaker`]: a circuit breaker per peer.
 //! - [`LatencyWindow`]: latency quantiles per peer.
 //! - `CommitLatency`: how much slower than usual a store commits.
 //! - `ClientDemand`: whether background work should yield to clients.
@@ -12,11 +11,9 @@
 //! - [`ConcurrencyLimit`]: a limit on client requests running on a node.
 
 mod backoff;
-mod breaker;
 mod bucket;
 mod budget;
 mod commit_latency;
-mod compat;
 mod concurrency;
 mod demand;
 mod latency;
@@ -25,18 +22,15 @@ mod sampler;
 mod shared_rate;
 mod window;
 
-pub use backoff::Backoff;
-pub use breaker::{Breaker, BreakerRules, BreakerState};
-pub use bucket::TokenBucket;
-pub use budget::Budget;
+pub(crate) use backoff::Backoff;
+pub(crate) use bucket::TokenBucket;
+pub(crate) use budget::Budget;
 pub(crate) use commit_latency::CommitLatency;
-pub use concurrency::{ConcurrencyLimit, LoadSample};
+pub(crate) use concurrency::{ConcurrencyLimit, LoadSample};
 pub(crate) use demand::ClientDemand;
-pub use latency::LatencyWindow;
+pub(crate) use latency::LatencyWindow;
 pub(crate) use log_limiter::LogLimiter;
 pub(crate) use sampler::Sampler;
 pub use sampler::{InvalidSampleRate, SampleRate};
 pub(crate) use shared_rate::{DEMAND_LIFETIME, SharedRate};
-pub use window::AdaptiveWindow;
-
-pub use compat::*;
+pub(crate) use window::AdaptiveWindow;

@@ -13,7 +13,7 @@ const DECAY_DIVISOR: u32 = 256;
 /// A limit on in-flight requests, between 1 and a maximum. It grows by one per response during slow start, then by one
 /// per window of responses. A slow or failed request halves it, at most once per window.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct AdaptiveWindow {
+pub(crate) struct AdaptiveWindow {
     size: usize,
     max_size: usize,
     fastest: Option<Duration>,
@@ -26,18 +26,18 @@ pub struct AdaptiveWindow {
 impl AdaptiveWindow {
     /// Creates a window of size 1 that can grow to `max`.
     #[must_use]
-    pub fn new(max: usize) -> Self {
+    pub(crate) fn new(max: usize) -> Self {
         Self { size: 1, max_size: max.max(1), fastest: None, slow_start: true, answers: 0 }
     }
 
     /// Returns the number of requests allowed in flight.
     #[must_use]
-    pub const fn size(&self) -> usize {
+    pub(crate) const fn size(&self) -> usize {
         self.size
     }
 
     /// Records a successful response and its latency.
-    pub fn on_answer(&mut self, took: Duration) {
+    pub(crate) fn on_answer(&mut self, took: Duration) {
         let fastest = self.fastest.map_or(took, |fastest| (fastest + fastest / DECAY_DIVISOR).min(took));
         self.fastest = Some(fastest);
         if took > ALWAYS_FAST.max(fastest * SLOW_FACTOR) {
@@ -51,7 +51,7 @@ impl AdaptiveWindow {
     }
 
     /// Records a request that failed, was rejected or timed out.
-    pub fn on_failure(&mut self) {
+    pub(crate) fn on_failure(&mut self) {
         self.shrink();
     }
 

@@ -56,12 +56,6 @@ impl Acceptor {
         electorate.has(me).then_some(Self { decision, record, decided: None })
     }
 
-    /// Returns the id of the Paxos instance.
-    #[must_use]
-    pub const fn decision(&self) -> DecisionId {
-        self.decision
-    }
-
     /// Returns the decision, if this acceptor has learned it.
     #[must_use]
     pub const fn decided(&self) -> Option<&Decided> {

@@ -41,17 +41,3 @@ impl Electorate {
         self.stores.len() - self.majority()
     }
 }
-
-/// Returns the voters on a layout's successor: the stores in both the layout and its parent. Excluding new stores keeps
-/// a majority of joiners from taking over the cluster.
-///
-/// Falls back to all the layout's stores if there is no parent or no overlap. Returns `None` for an empty layout.
-#[must_use]
-pub fn successor_voters(
-    layout: impl IntoIterator<Item = StoreId>,
-    parent: Option<impl IntoIterator<Item = StoreId>>,
-) -> Option<Electorate> {
-    let layout: BTreeSet<_> = layout.into_iter().collect();
-    let parent: BTreeSet<_> = parent.into_iter().flatten().collect();
-    Electorate::new(layout.intersection(&parent).copied()).or_else(|| Electorate::new(layout))
-}

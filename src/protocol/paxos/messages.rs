@@ -113,7 +113,7 @@ pub enum Request {
 impl Request {
     /// Returns the id of the request's Paxos instance.
     #[must_use]
-    pub const fn decision(&self) -> DecisionId {
+    pub(crate) const fn decision(&self) -> DecisionId {
         match self {
             Self::Prepare(prepare) => prepare.decision,
             Self::Accept(accept) => accept.decision,

@@ -22,7 +22,6 @@
 //! References: Lamport, *Paxos Made Simple*; Chandra et al., *Paxos Made Live*, on disk failures.
 
 mod acceptor;
-mod compat;
 mod electorate;
 mod messages;
 mod proposer;
@@ -32,10 +31,8 @@ mod recovery;
 mod tests;
 
 pub use acceptor::{Acceptor, AcceptorStep, Unflushed};
-pub use electorate::{Electorate, successor_voters};
+pub use electorate::Electorate;
 pub use messages::{Accept, Accepted, Ballot, Decided, DecisionId, Prepare, Reply, Request, Value, ValueHash};
 pub use proposer::{Outcome, Proposer, ProposerStep};
-pub use record::{Record, RecordError};
+pub use record::Record;
 pub use recovery::{AcceptorRecovery, ProposalId, Proposals};
-
-pub use compat::*;

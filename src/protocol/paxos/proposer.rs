@@ -103,12 +103,6 @@ impl Proposer {
         self.ballot.round
     }
 
-    /// Returns the voting stores.
-    #[must_use]
-    pub const fn electorate(&self) -> &Electorate {
-        &self.electorate
-    }
-
     /// Returns the outcome once a value has been chosen.
     #[must_use]
     pub const fn outcome(&self) -> Option<&Outcome> {

@@ -47,7 +47,7 @@ impl AcceptorRecovery {
 
     /// Returns the id of the Paxos instance.
     #[must_use]
-    pub const fn decision(&self) -> DecisionId {
+    pub(crate) const fn decision(&self) -> DecisionId {
         self.decision
     }
 

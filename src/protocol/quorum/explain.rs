@@ -157,7 +157,7 @@ impl Recorder {
     /// Creates a recorder that omits dots and digests. It is cheap enough to use on every request for the slow request
     /// log.
     #[must_use]
-    pub fn without_versions(began: Mono) -> Self {
+    pub(crate) fn without_versions(began: Mono) -> Self {
         Self { records_versions: false, ..Self::new(began) }
     }
 

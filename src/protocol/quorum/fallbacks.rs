@@ -11,7 +11,7 @@ use crate::protocol::types::StoreId;
 
 /// An object's unassigned fallbacks, by region.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Fallbacks {
+pub(crate) struct Fallbacks {
     regions: Vec<RegionFallbacks>,
 }
 
@@ -26,7 +26,7 @@ impl Fallbacks {
     /// Creates the set from one `(owners, ordered fallbacks)` pair per region. An owner in any live layout is never a
     /// fallback.
     #[must_use]
-    pub fn new(regions: impl IntoIterator<Item = (Vec<StoreId>, Vec<StoreId>)>) -> Self {
+    pub(crate) fn new(regions: impl IntoIterator<Item = (Vec<StoreId>, Vec<StoreId>)>) -> Self {
         let convert = |(owners, free)| RegionFallbacks { owners, free };
         let mut regions: Vec<RegionFallbacks> = regions.into_iter().map(convert).collect();
         let mut seen: Vec<StoreId> = regions.iter().flat_map(|region| region.owners.clone()).collect();
@@ -42,38 +42,38 @@ impl Fallbacks {
 
     /// Keeps only the fallbacks that satisfy the predicate.
     #[must_use]
-    pub fn only(mut self, accepts: impl Fn(StoreId) -> bool) -> Self {
+    pub(crate) fn only(mut self, accepts: impl Fn(StoreId) -> bool) -> Self {
         self.regions.iter_mut().for_each(|region| region.free.retain(|store| accepts(*store)));
         self
     }
 
     /// Returns the unassigned fallbacks in order.
-    pub fn stores(&self) -> impl Iterator<Item = StoreId> + '_ {
+    pub(crate) fn stores(&self) -> impl Iterator<Item = StoreId> + '_ {
         self.regions.iter().flat_map(|region| region.free.iter().copied())
     }
 
     /// Returns whether no fallbacks are left.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.stores().next().is_none()
     }
 
     /// Removes and returns the next fallback in `owner`'s region.
-    pub fn take_for(&mut self, owner: StoreId) -> Option<StoreId> {
+    pub(crate) fn take_for(&mut self, owner: StoreId) -> Option<StoreId> {
         let region =
             self.regions.iter_mut().find(|region| region.owners.contains(&owner) && !region.free.is_empty())?;
         Some(region.free.remove(0))
     }
 
     /// Returns the first of `owners` that `fallback` may replace.
-    pub fn owner_for(&self, fallback: StoreId, owners: impl IntoIterator<Item = StoreId>) -> Option<StoreId> {
+    pub(crate) fn owner_for(&self, fallback: StoreId, owners: impl IntoIterator<Item = StoreId>) -> Option<StoreId> {
         let region = self.regions.iter().find(|region| region.free.contains(&fallback))?;
         owners.into_iter().find(|owner| region.owners.contains(owner))
     }
 
     /// Assigns fallbacks to as many `owners` as possible and returns `(owner, fallback)` pairs. Owners that count in
     /// more layouts go first, because they contribute to more quorums.
-    pub fn take_for_all(&mut self, requirement: &Requirement, owners: &[StoreId]) -> Vec<(StoreId, StoreId)> {
+    pub(crate) fn take_for_all(&mut self, requirement: &Requirement, owners: &[StoreId]) -> Vec<(StoreId, StoreId)> {
         let mut wanted: Vec<StoreId> =
             owners.iter().copied().filter(|owner| !requirement.layouts_of(*owner).is_empty()).collect();
         wanted.sort_by_key(|owner| std::cmp::Reverse(requirement.layouts_of(*owner).len()));

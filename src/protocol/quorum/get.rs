@@ -41,11 +41,9 @@ pub enum Repair {
 
 /// A replica's reply to a read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ReplicaReply {
+pub(crate) enum ReplicaReply {
     /// The replica's copy matches the request's digest. Treated as a failure if no digest was sent.
     Same,
-    /// The replica's object.
-    Object(Object),
     /// The replica's object and the digest of its encoded record.
     Record(Object, Digest),
     /// The replica does not have the key. This counts towards R.
@@ -54,9 +52,17 @@ pub enum ReplicaReply {
     NoVote(NoVote),
 }
 
+#[cfg(test)]
+impl ReplicaReply {
+    pub(crate) fn of(object: Object) -> Self {
+        let digest = object.digest();
+        Self::Record(object, digest)
+    }
+}
+
 /// An action that the caller of [`GetCore`] must perform.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum GetAction {
+pub(crate) enum GetAction {
     /// Read this replica's copy.
     Ask {
         /// The replica.
@@ -86,18 +92,18 @@ pub enum GetAction {
 
 /// The result of a successful quorum read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct QuorumRead {
+pub(crate) struct QuorumRead {
     /// The responses merged under the bucket's rules, or `None` if no replica had the object.
-    pub object: Option<Arc<Object>>,
+    pub(crate) object: Option<Arc<Object>>,
     /// The numbers of responses required and received.
-    pub counted: Counted,
+    pub(crate) counted: Counted,
     /// Whether the replicas disagreed.
-    pub divergent: bool,
+    pub(crate) divergent: bool,
 }
 
 /// The reason that a read failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum GetFailure {
+pub(crate) enum GetFailure {
     /// Too many replicas failed for R to be reached.
     TooFewVotes,
     /// The deadline passed before R replicas responded.
@@ -144,40 +150,40 @@ enum Phase {
 
 /// A session floor: the versions that a read's result must cover.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ReadFloor {
+pub(crate) struct ReadFloor {
     /// The version vector that the client has already seen.
-    pub seen: VersionVector,
+    pub(crate) seen: VersionVector,
     /// All owners in the read layout, in every region. If all respond, their merged state is accepted even below the
     /// floor.
-    pub owners: Vec<StoreId>,
+    pub(crate) owners: Vec<StoreId>,
 }
 
 /// The parameters of a quorum read.
 #[derive(Clone, Debug)]
-pub struct ReadPlan {
+pub(crate) struct ReadPlan {
     /// The responses required, in the read layout.
-    pub votes: Requirement,
+    pub(crate) votes: Requirement,
     /// The replicas that must store the result before it is returned under [`Repair::Sync`]: R in each live layout.
-    pub hold: Requirement,
+    pub(crate) hold: Requirement,
     /// The preferred query order. Unlisted members come last, and non-members are ignored.
-    pub candidates: Vec<StoreId>,
+    pub(crate) candidates: Vec<StoreId>,
     /// Hints from fallbacks. They are merged into the result but do not count towards R.
-    pub beside: Option<Arc<Object>>,
+    pub(crate) beside: Option<Arc<Object>>,
     /// The coordinator's replica. It is read first so that the others can reply with a digest match.
-    pub own: Option<StoreId>,
+    pub(crate) own: Option<StoreId>,
     /// The bucket's merge rules.
-    pub rules: MergeRules,
+    pub(crate) rules: MergeRules,
     /// The read repair mode.
-    pub repair: Repair,
+    pub(crate) repair: Repair,
     /// The session floor that the result must cover.
-    pub floor: Option<ReadFloor>,
+    pub(crate) floor: Option<ReadFloor>,
     /// The function that computes an object's digest.
-    pub digest: fn(&Object) -> Digest,
+    pub(crate) digest: fn(&Object) -> Digest,
 }
 
 /// The state machine for one read. It does no I/O: callers pass in the time and perform the returned actions.
 #[derive(Clone, Debug)]
-pub struct GetCore {
+pub(crate) struct GetCore {
     tally: Tally,
     hold: Requirement,
     own: Option<StoreId>,
@@ -199,7 +205,7 @@ pub struct GetCore {
 impl GetCore {
     /// Creates a read. If `recorder` is given, it records an explain trace.
     #[must_use]
-    pub fn new(plan: ReadPlan, recorder: Option<Recorder>) -> Self {
+    pub(crate) fn new(plan: ReadPlan, recorder: Option<Recorder>) -> Self {
         let ReadPlan { votes, hold, candidates, beside, own, rules, repair, floor, digest } = plan;
         let voters = votes.members();
         let own = own.filter(|own| voters.contains(own));
@@ -235,7 +241,7 @@ impl GetCore {
     }
 
     /// Returns the first replica requests to send.
-    pub fn start(&mut self, now: Mono) -> Vec<GetAction> {
+    pub(crate) fn start(&mut self, now: Mono) -> Vec<GetAction> {
         let mut actions = Vec::with_capacity(ACTIONS_CAPACITY);
         match self.own.and_then(|own| self.position(own)) {
             Some(own) => self.query(own, now, false, &mut actions),
@@ -245,7 +251,7 @@ impl GetCore {
     }
 
     /// Handles a replica's reply or failure.
-    pub fn on_reply(&mut self, now: Mono, from: StoreId, reply: ReplicaReply) -> Vec<GetAction> {
+    pub(crate) fn on_reply(&mut self, now: Mono, from: StoreId, reply: ReplicaReply) -> Vec<GetAction> {
         let mut actions = Vec::with_capacity(ACTIONS_CAPACITY);
         let Some(index) = self.position(from) else { return actions };
         let (QueryState::Sent { conditional } | QueryState::Failed { conditional, .. }) = self.members[index].state
@@ -259,12 +265,8 @@ impl GetCore {
                 Some((base, _)) if conditional => (Ok(Some(base.clone())), ReplicaResult::Same),
                 _ => (Err(NoVote::Failed), ReplicaResult::Error),
             },
-            ReplicaReply::Object(object) | ReplicaReply::Record(object, _) if !object.is_empty() => {
-                (Ok(Some(Arc::new(object))), ReplicaResult::Value)
-            }
-            ReplicaReply::Object(_) | ReplicaReply::Record(..) | ReplicaReply::Nothing => {
-                (Ok(None), ReplicaResult::NotFound)
-            }
+            ReplicaReply::Record(object, _) if !object.is_empty() => (Ok(Some(Arc::new(object))), ReplicaResult::Value),
+            ReplicaReply::Record(..) | ReplicaReply::Nothing => (Ok(None), ReplicaResult::NotFound),
             ReplicaReply::NoVote(reason) => (Err(reason), reason.into()),
         };
 
@@ -286,7 +288,7 @@ impl GetCore {
 
     /// Handles the hedge timer by querying or repairing one more replica. If the local replica is the slow one, queries
     /// R others.
-    pub fn on_hedge(&mut self, now: Mono) -> Vec<GetAction> {
+    pub(crate) fn on_hedge(&mut self, now: Mono) -> Vec<GetAction> {
         let mut actions = Vec::with_capacity(ACTIONS_CAPACITY);
         let pending = self.pending();
         match &self.phase {
@@ -314,7 +316,7 @@ impl GetCore {
     }
 
     /// Handles the outcome of a read repair.
-    pub fn on_repair_ack(&mut self, now: Mono, from: StoreId, ok: bool) -> Vec<GetAction> {
+    pub(crate) fn on_repair_ack(&mut self, now: Mono, from: StoreId, ok: bool) -> Vec<GetAction> {
         let mut actions = Vec::with_capacity(ACTIONS_CAPACITY);
         let Some(index) = self.position(from).filter(|index| self.members[*index].repairs > 0) else { return actions };
         self.members[index].repairs -= 1;
@@ -330,7 +332,7 @@ impl GetCore {
     }
 
     /// Fails the read if it is still undecided at the deadline.
-    pub fn on_deadline(&mut self, now: Mono) -> Vec<GetAction> {
+    pub(crate) fn on_deadline(&mut self, now: Mono) -> Vec<GetAction> {
         let mut actions = Vec::with_capacity(ACTIONS_CAPACITY);
         match self.phase {
             // R was reached, so the read was waiting for the session floor.
@@ -344,32 +346,33 @@ impl GetCore {
 
     /// Returns whether the read has succeeded or failed.
     #[must_use]
-    pub fn is_decided(&self) -> bool {
+    pub(crate) fn is_decided(&self) -> bool {
         matches!(self.phase, Phase::Decided)
     }
 
     /// Returns whether the read is decided and has no outstanding requests or repairs.
     #[must_use]
-    pub fn is_finished(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_finished(&self) -> bool {
         self.is_decided() && self.members.iter().all(|m| m.repairs == 0 && !m.is_pending())
     }
 
     /// Returns whether the data received so far covers the session floor, or `None` without a floor.
     #[must_use]
-    pub fn covers_floor(&self) -> Option<bool> {
+    pub(crate) fn covers_floor(&self) -> Option<bool> {
         let ReadFloor { seen, .. } = self.floor.as_ref()?;
         Some(self.merged.as_ref().map_or(seen.is_empty(), |known| known.context().covers_all(seen)))
     }
 
     /// Returns whether extra owners were queried to meet the session floor.
     #[must_use]
-    pub const fn is_widened(&self) -> bool {
+    pub(crate) const fn is_widened(&self) -> bool {
         self.widened
     }
 
     /// Returns each replica's state for error reports: `ok`, `down`, `timeout`, `error`, `refused`, `syncing` or
     /// `unsent`.
-    pub fn states(&self) -> impl Iterator<Item = (StoreId, &'static str)> + '_ {
+    pub(crate) fn states(&self) -> impl Iterator<Item = (StoreId, &'static str)> + '_ {
         self.members.iter().map(|member| match member.state {
             QueryState::NotSent => (member.id, "unsent"),
             QueryState::Sent { .. } => (member.id, NoVote::TimedOut.as_str()),
@@ -380,13 +383,13 @@ impl GetCore {
 
     /// Returns the cached digest of `result` if it is the first object received.
     #[must_use]
-    pub fn digest_of(&self, result: &Arc<Object>) -> Option<Digest> {
+    pub(crate) fn digest_of(&self, result: &Arc<Object>) -> Option<Digest> {
         self.base.as_ref().filter(|(base, _)| Arc::ptr_eq(base, result)).map(|(_, digest)| *digest)
     }
 
     /// Returns the explain recorder, if any.
     #[must_use]
-    pub fn recorder(&self) -> Option<&Recorder> {
+    pub(crate) fn recorder(&self) -> Option<&Recorder> {
         self.recorder.as_deref()
     }
 

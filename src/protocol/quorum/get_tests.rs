@@ -67,7 +67,7 @@ fn object(value: &str) -> Object {
 }
 
 fn has(object: &Object) -> ReplicaReply {
-    ReplicaReply::Object(object.clone())
+    ReplicaReply::Record(object.clone(), digest(object))
 }
 
 fn failure(reason: NoVote) -> ReplicaReply {
@@ -338,11 +338,7 @@ fn hints_are_merged_into_the_result_but_do_not_count() {
     let plan = ReadPlan { beside: Some(Arc::new(new.clone())), ..plan(Level::Two, Repair::Async) };
     let mut core = GetCore::new(plan, None);
     core.start(NOW);
-    assert!(
-        core.on_reply(NOW, A, ReplicaReply::Object(old.clone()))
-            .iter()
-            .all(|action| !matches!(action, GetAction::Answer(_)))
-    );
+    assert!(core.on_reply(NOW, A, has(&old)).iter().all(|action| !matches!(action, GetAction::Answer(_))));
     let actions = core.on_reply(NOW, B, ReplicaReply::Same);
     let mut both = old.clone();
     both.merge(&new, &MergeRules::default());

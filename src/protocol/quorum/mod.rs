@@ -1,13 +1,12 @@
 //! Consistency levels, quorum counting, and the read and write state machines.
 //!
 //! A client's [`Level`] becomes a [`Requirement`]: groups of replicas, each with a required number of responses. A
-//! [`Tally`] counts responses against it. [`GetCore`] and [`PutCore`] take replies and the current time and return
+//! [`Tally`] counts responses against it. `GetCore` and `PutCore` take replies and the current time and return
 //! actions, without any I/O, like OpenRaft's engine and Riak's `get_core`. The coordinator performs the actions.
 //!
 //! Ownership is defined in `ring`, liveness in `peers` and merging in `causality`.
 
 mod agreement;
-mod compat;
 mod explain;
 mod fallbacks;
 mod get;
@@ -26,19 +25,21 @@ mod tables;
 mod testing;
 
 pub(crate) use agreement::SimpleQuorum;
-pub use explain::{Explain, ExplainedReplica, Recorder, ReplicaDescription, ReplicaResult, Role};
-pub use fallbacks::Fallbacks;
-pub use get::{GetAction, GetCore, GetFailure, QuorumRead, ReadFloor, ReadPlan, Repair, ReplicaReply};
-pub use level::{Level, LevelError};
-pub use put::{PutAction, PutCore, PutFailure};
-pub use requirement::{Group, GroupUp, OwnersIn, RegionOwners, Requirement, Unavailable, requirement};
-pub use tally::{Counted, QuorumVerdict, Tally};
-
-pub use compat::*;
+pub(crate) use explain::ReplicaDescription;
+pub use explain::{Explain, ExplainedReplica, Recorder, ReplicaResult, Role};
+pub(crate) use fallbacks::Fallbacks;
+pub use get::Repair;
+pub(crate) use get::{GetAction, GetCore, GetFailure, QuorumRead, ReadFloor, ReadPlan, ReplicaReply};
+pub use level::Level;
+pub(crate) use level::LevelError;
+pub(crate) use put::{PutAction, PutCore, PutFailure};
+pub use requirement::{Group, OwnersIn, RegionOwners, Requirement, Unavailable, requirement};
+pub(crate) use tally::QuorumVerdict;
+pub use tally::{Counted, Tally};
 
 /// The reason that a replica does not count towards a quorum. "Not found" is a valid response and does count.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum NoVote {
+pub(crate) enum NoVote {
     /// The replica had a storage error, such as a checksum mismatch or disk failure.
     Failed,
     /// The replica rejected the request: layout mismatch, not an owner, overloaded or stopping.
@@ -54,7 +55,7 @@ pub enum NoVote {
 impl NoVote {
     /// Returns the name used in error reports: `error`, `refused`, `syncing`, `down` or `timeout`.
     #[must_use]
-    pub const fn as_str(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Failed => "error",
             Self::Refused => "refused",

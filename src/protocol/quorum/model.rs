@@ -114,7 +114,7 @@ impl ReadState {
             let honest = match stored {
                 stored if stored.is_empty() => ReplicaReply::Nothing,
                 stored if have == Some(digest(stored)) => ReplicaReply::Same,
-                stored => ReplicaReply::Object(stored.clone()),
+                stored => ReplicaReply::Record(stored.clone(), digest(stored)),
             };
             for reply in std::iter::once(honest).chain(failures.iter().map(|reason| ReplicaReply::NoVote(*reason))) {
                 let reply = match (reply, bug) {

@@ -27,7 +27,7 @@ use crate::protocol::types::{Mono, StoreId, invariant};
 
 /// An action that the caller of [`PutCore`] must perform.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum PutAction {
+pub(crate) enum PutAction {
     /// Send the new object to an owner.
     Send {
         /// The owner.
@@ -57,7 +57,7 @@ pub enum PutAction {
 
 /// The reason that a write missed its quorum. The outcome is always unknown, because the write already has a version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PutFailure {
+pub(crate) enum PutFailure {
     /// Too many owners refused, failed or could not be reached.
     TooFewAcks,
     /// The deadline passed.
@@ -82,7 +82,7 @@ struct FallbackAssignment {
 
 /// The state machine for one write. It does no I/O: callers pass in the time and perform the returned actions.
 #[derive(Clone, Debug)]
-pub struct PutCore {
+pub(crate) struct PutCore {
     tally: Tally,
     own: Option<StoreId>,
     owners: Vec<(StoreId, AckState)>,
@@ -100,7 +100,7 @@ impl PutCore {
     /// including those in regions that a local level does not count. `own` is the coordinator's replica, which commits
     /// the write without a `Send` action.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         requirement: Requirement,
         owners: impl IntoIterator<Item = StoreId>,
         durable: usize,
@@ -134,7 +134,7 @@ impl PutCore {
     /// Enables a sloppy quorum. If the coordinator is itself a fallback and stores its own hint, `own` is `(owner,
     /// coordinator)`.
     #[must_use]
-    pub fn sloppy(mut self, fallbacks: Fallbacks, own: Option<(StoreId, StoreId)>) -> Self {
+    pub(crate) fn sloppy(mut self, fallbacks: Fallbacks, own: Option<(StoreId, StoreId)>) -> Self {
         self.fallbacks = fallbacks.only(|store| own.is_none_or(|(_, me)| me != store));
         let to_assignment = |(owner, fallback)| FallbackAssignment { owner, fallback, state: AckState::Sent };
         self.assignments.extend(own.map(to_assignment));
@@ -144,12 +144,12 @@ impl PutCore {
 
     /// Returns the owner to which `fallback` is assigned.
     #[must_use]
-    pub fn owner_replaced_by(&self, fallback: StoreId) -> Option<StoreId> {
+    pub(crate) fn owner_replaced_by(&self, fallback: StoreId) -> Option<StoreId> {
         self.assignments.iter().find(|assignment| assignment.fallback == fallback).map(|assignment| assignment.owner)
     }
 
     /// Assigns available fallbacks to those `owners` that have neither acknowledged nor got one already.
-    pub fn assign_fallbacks(&mut self, now: Mono, owners: &[StoreId]) -> Vec<PutAction> {
+    pub(crate) fn assign_fallbacks(&mut self, now: Mono, owners: &[StoreId]) -> Vec<PutAction> {
         if self.decided || self.fallbacks.is_empty() {
             return Vec::new();
         }
@@ -179,7 +179,7 @@ impl PutCore {
     }
 
     /// Handles a fallback's ack for the given layouts.
-    pub fn on_hinted(&mut self, now: Mono, from: StoreId, layouts: &[u64], flushed: bool) -> Option<PutAction> {
+    pub(crate) fn on_hinted(&mut self, now: Mono, from: StoreId, layouts: &[u64], flushed: bool) -> Option<PutAction> {
         let assignment = self.assignments.iter_mut().find(|assignment| assignment.fallback == from)?;
         assignment.state = AckState::Acked;
         let owner = assignment.owner;
@@ -195,7 +195,7 @@ impl PutCore {
     }
 
     /// Handles a fallback's failure and assigns the next fallback, if any.
-    pub fn on_hint_failed(&mut self, now: Mono, from: StoreId, reason: NoVote) -> Option<PutAction> {
+    pub(crate) fn on_hint_failed(&mut self, now: Mono, from: StoreId, reason: NoVote) -> Option<PutAction> {
         let assignment = self.assignments.iter_mut().find(|assignment| assignment.fallback == from)?;
         let owner = assignment.owner;
         if assignment.state == AckState::Acked {
@@ -218,7 +218,7 @@ impl PutCore {
     }
 
     /// Returns a `Send` action for every owner except the coordinator.
-    pub fn start(&mut self, now: Mono) -> Vec<PutAction> {
+    pub(crate) fn start(&mut self, now: Mono) -> Vec<PutAction> {
         if let Some(recorder) = &mut self.recorder {
             self.owners.iter().for_each(|(id, _)| recorder.sent(now, *id, false));
         }
@@ -228,7 +228,7 @@ impl PutCore {
     }
 
     /// Handles an owner's ack for the given layouts. May be called after the decision.
-    pub fn on_ack(&mut self, now: Mono, from: StoreId, layouts: &[u64], flushed: bool) -> Option<PutAction> {
+    pub(crate) fn on_ack(&mut self, now: Mono, from: StoreId, layouts: &[u64], flushed: bool) -> Option<PutAction> {
         let (_, copy) = self.owners.iter_mut().find(|(id, _)| *id == from)?;
         *copy = AckState::Acked;
         self.tally.acknowledged(from, layouts, flushed);
@@ -242,7 +242,7 @@ impl PutCore {
     }
 
     /// Handles an owner's failure. Layouts that it has already acknowledged are unaffected.
-    pub fn on_failed(&mut self, now: Mono, from: StoreId, reason: NoVote) -> Option<PutAction> {
+    pub(crate) fn on_failed(&mut self, now: Mono, from: StoreId, reason: NoVote) -> Option<PutAction> {
         let (_, copy) = self.owners.iter_mut().find(|(id, _)| *id == from)?;
         if *copy == AckState::Acked {
             return self.on_failed_after_ack(now, from);
@@ -296,7 +296,7 @@ impl PutCore {
     /// the write again with the same dot, because it may have lost its copy since an earlier ack. A node that stops
     /// being a fallback is never reassigned: its earlier ack still counts, and a second would count the same disk
     /// twice.
-    pub fn on_layouts(
+    pub(crate) fn on_layouts(
         &mut self,
         now: Mono,
         requirement: Requirement,
@@ -356,7 +356,7 @@ impl PutCore {
     }
 
     /// Fails the write if it is still undecided at the deadline.
-    pub fn on_deadline(&mut self, now: Mono) -> Option<PutAction> {
+    pub(crate) fn on_deadline(&mut self, now: Mono) -> Option<PutAction> {
         self.decide(now, Some(PutFailure::DeadlinePassed))
     }
 
@@ -393,14 +393,14 @@ impl PutCore {
     }
 
     /// Returns the owners that have not acknowledged in every layout in which they count.
-    pub fn missed(&self) -> impl Iterator<Item = StoreId> + '_ {
+    pub(crate) fn missed(&self) -> impl Iterator<Item = StoreId> + '_ {
         let missed = |(id, copy): &&(StoreId, AckState)| *copy != AckState::Acked || !self.tally.is_fully_acked(*id);
         self.owners.iter().filter(missed).map(|(id, _)| *id)
     }
 
     /// Records in the explain trace that the coordinator stored hints for these owners. Such hints do not count towards
     /// W.
-    pub fn record_hinted(&mut self, owners: &[StoreId]) {
+    pub(crate) fn record_hinted(&mut self, owners: &[StoreId]) {
         if let Some(recorder) = &mut self.recorder {
             owners.iter().for_each(|owner| recorder.hinted(*owner));
         }
@@ -408,12 +408,12 @@ impl PutCore {
 
     /// Returns whether a fallback has stored a hint for `owner`.
     #[must_use]
-    pub fn is_hinted(&self, owner: StoreId) -> bool {
+    pub(crate) fn is_hinted(&self, owner: StoreId) -> bool {
         self.assignments.iter().any(|assignment| assignment.owner == owner && assignment.state == AckState::Acked)
     }
 
     /// Returns the fallbacks that have not responded yet.
-    pub fn pending_fallbacks(&self) -> impl Iterator<Item = StoreId> + '_ {
+    pub(crate) fn pending_fallbacks(&self) -> impl Iterator<Item = StoreId> + '_ {
         self.assignments
             .iter()
             .filter(|assignment| assignment.state == AckState::Sent)
@@ -421,39 +421,39 @@ impl PutCore {
     }
 
     /// Returns the owners that failed, rejected the write or were unreachable.
-    pub fn failed(&self) -> impl Iterator<Item = StoreId> + '_ {
+    pub(crate) fn failed(&self) -> impl Iterator<Item = StoreId> + '_ {
         self.owners.iter().filter(|(_, copy)| matches!(copy, AckState::Failed(_))).map(|(id, _)| *id)
     }
 
     /// Returns the owners that have not responded yet.
-    pub fn pending_owners(&self) -> impl Iterator<Item = StoreId> + '_ {
+    pub(crate) fn pending_owners(&self) -> impl Iterator<Item = StoreId> + '_ {
         self.owners.iter().filter(|(_, copy)| *copy == AckState::Sent).map(|(id, _)| *id)
     }
 
     /// Returns the layouts in which `owner` counts.
     #[must_use]
-    pub fn layouts_of(&self, owner: StoreId) -> Vec<u64> {
+    pub(crate) fn layouts_of(&self, owner: StoreId) -> Vec<u64> {
         self.tally.requirement().layouts_of(owner)
     }
 
     /// Returns whether replicas other than the coordinator `me` must flush. They must if `durable` exceeds one, or if
     /// it is one and `me` does not count in some live layout.
     #[must_use]
-    pub fn needs_remote_flush(&self, me: StoreId) -> bool {
+    pub(crate) fn needs_remote_flush(&self, me: StoreId) -> bool {
         self.tally.needs_other_flushes(self.owner_replaced_by(me).unwrap_or(me))
     }
 
     /// Returns whether `owner` acknowledged an undecided write in only some of its layouts, because it has dropped one
     /// that is still live here. No further ack will come, so the caller should fetch its layout state.
     #[must_use]
-    pub fn is_partially_acked(&self, owner: StoreId) -> bool {
+    pub(crate) fn is_partially_acked(&self, owner: StoreId) -> bool {
         let acked = self.owners.contains(&(owner, AckState::Acked));
         !self.decided && acked && !self.tally.is_fully_acked(owner)
     }
 
     /// Like [`Self::is_partially_acked`], for a fallback.
     #[must_use]
-    pub fn is_partially_hinted(&self, fallback: StoreId) -> bool {
+    pub(crate) fn is_partially_hinted(&self, fallback: StoreId) -> bool {
         let acked = self
             .assignments
             .iter()
@@ -463,18 +463,19 @@ impl PutCore {
 
     /// Returns whether the write has succeeded or failed.
     #[must_use]
-    pub const fn is_decided(&self) -> bool {
+    pub(crate) const fn is_decided(&self) -> bool {
         self.decided
     }
 
     /// Returns whether every owner and fallback has responded or failed.
     #[must_use]
-    pub fn is_finished(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_finished(&self) -> bool {
         self.owners.iter().all(|(_, copy)| *copy != AckState::Sent) && self.pending_fallbacks().next().is_none()
     }
 
     /// Returns each replica's state for error reports: `ok`, `down`, `timeout`, `error`, `refused` or `syncing`.
-    pub fn states(&self) -> impl Iterator<Item = (StoreId, &'static str)> + '_ {
+    pub(crate) fn states(&self) -> impl Iterator<Item = (StoreId, &'static str)> + '_ {
         let assignments = self.assignments.iter().map(|assignment| (assignment.fallback, assignment.state));
         self.owners.iter().copied().chain(assignments).map(|(id, copy)| match copy {
             AckState::Sent => (id, NoVote::TimedOut.as_str()),
@@ -485,7 +486,7 @@ impl PutCore {
 
     /// Returns the explain recorder, if any.
     #[must_use]
-    pub fn recorder(&self) -> Option<&Recorder> {
+    pub(crate) fn recorder(&self) -> Option<&Recorder> {
         self.recorder.as_deref()
     }
 }

@@ -81,7 +81,7 @@ impl Requirement {
 
     /// Returns the groups, newest layout first.
     #[must_use]
-    pub fn groups(&self) -> &[Group] {
+    pub(crate) fn groups(&self) -> &[Group] {
         &self.groups
     }
 
@@ -93,7 +93,7 @@ impl Requirement {
 
     /// Restricts the requirement to one layout, as for a read. Returns `None` if it has no group in that layout.
     #[must_use]
-    pub fn in_layout(&self, layout: u64) -> Option<Self> {
+    pub(crate) fn in_layout(&self, layout: u64) -> Option<Self> {
         let groups: Vec<_> = self.groups.iter().filter(|group| group.layout == layout).cloned().collect();
         (!groups.is_empty()).then(|| Self::new(groups))
     }
@@ -106,7 +106,7 @@ impl Requirement {
 
     /// Returns the layouts in which `member` counts.
     #[must_use]
-    pub fn layouts_of(&self, member: StoreId) -> Vec<u64> {
+    pub(crate) fn layouts_of(&self, member: StoreId) -> Vec<u64> {
         let mut layouts: Vec<_> =
             self.groups.iter().filter(|group| group.members.contains(&member)).map(|group| group.layout).collect();
         layouts.dedup();
@@ -116,7 +116,7 @@ impl Requirement {
     /// Replaces owners with fallbacks for a sloppy read. Takes `(owner, fallback)` pairs in which no store appears
     /// twice.
     #[must_use]
-    pub fn with_fallbacks(&self, assignments: &[(StoreId, StoreId)]) -> Self {
+    pub(crate) fn with_fallbacks(&self, assignments: &[(StoreId, StoreId)]) -> Self {
         let instead =
             |member: &StoreId| assignments.iter().find(|(owner, _)| owner == member).map_or(*member, |(_, by)| *by);
         let convert = |group: &Group| Group { members: group.members.iter().map(instead).collect(), ..group.clone() };
@@ -135,14 +135,14 @@ impl Requirement {
     }
 
     /// Checks that `durable` does not exceed W in the newest layout.
-    pub fn check_durable(&self, durable: usize) -> Result<(), LevelError> {
+    pub(crate) fn check_durable(&self, durable: usize) -> Result<(), LevelError> {
         let needed = self.groups.iter().filter(|group| group.layout == self.layout()).map(|group| group.need).sum();
         if durable > needed { Err(LevelError::TooDurable { durable, needed }) } else { Ok(()) }
     }
 
     /// Checks that enough members are up. Called before sending, so that a request can fail with 503
     /// `quorum_unavailable` and no effect.
-    pub fn feasible(&self, up: impl Fn(StoreId) -> bool) -> Result<(), Unavailable> {
+    pub(crate) fn feasible(&self, up: impl Fn(StoreId) -> bool) -> Result<(), Unavailable> {
         let live = |group: &Group| group.members.iter().filter(|member| up(**member)).count();
         if self.groups.iter().all(|group| live(group) >= group.need) {
             return Ok(());
@@ -204,7 +204,7 @@ impl Unavailable {
 /// Computes the responses that `level` requires in every layout of `live`, which may be in any order.
 ///
 /// # Errors
-/// Returns a [`LevelError`] if the level is invalid for this object's replicas.
+/// Returns a `LevelError` if the level is invalid for this object's replicas.
 pub fn requirement(level: Level, live: &[OwnersIn], local_region: &str) -> Result<Requirement, LevelError> {
     let mut layouts: Vec<&OwnersIn> = live.iter().collect();
     layouts.sort_by_key(|owners| std::cmp::Reverse(owners.layout));

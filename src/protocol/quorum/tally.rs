@@ -76,7 +76,7 @@ impl Tally {
 
     /// Returns a tally for a new requirement. Acks are kept for the layouts that they named, and failures are reset.
     #[must_use]
-    pub fn with_requirement(&self, requirement: Requirement) -> Self {
+    pub(crate) fn with_requirement(&self, requirement: Requirement) -> Self {
         let mut carried = Self::durable(requirement, self.durable);
         let prior_vote = |layout: u64, member: StoreId| {
             let groups = self.groups().filter(|(group, _)| group.layout == layout);
@@ -141,7 +141,7 @@ impl Tally {
 
     /// Returns whether the outstanding responses can no longer meet the requirement.
     #[must_use]
-    pub fn is_unsatisfiable(&self) -> bool {
+    pub(crate) fn is_unsatisfiable(&self) -> bool {
         let possible = |votes: &[Vote]| votes.iter().filter(|vote| **vote != Vote::Failed).count();
         let out = |votes: &[Vote]| votes.iter().filter(|vote| **vote == Vote::Waiting).count();
         self.groups().any(|(group, votes)| possible(votes) < group.need)
@@ -164,7 +164,7 @@ impl Tally {
 
     /// Returns whether `member` has responded successfully in all of its layouts.
     #[must_use]
-    pub fn is_fully_acked(&self, member: StoreId) -> bool {
+    pub(crate) fn is_fully_acked(&self, member: StoreId) -> bool {
         let mut own =
             self.groups().flat_map(|(group, votes)| group.members.iter().zip(votes)).filter(|(id, _)| **id == member);
         own.all(|(_, vote)| *vote >= Vote::Yes)
@@ -173,7 +173,7 @@ impl Tally {
     /// Returns whether querying `member` would help: it has not responded, and one of its groups is short even if all
     /// `pending` members succeed.
     #[must_use]
-    pub fn needs_response_from(&self, member: StoreId, pending: impl Fn(StoreId) -> bool) -> bool {
+    pub(crate) fn needs_response_from(&self, member: StoreId, pending: impl Fn(StoreId) -> bool) -> bool {
         self.groups().any(|(group, votes)| {
             let mut open = false;
             let mut coming = 0;
@@ -189,7 +189,7 @@ impl Tally {
 
     /// Returns whether a flush by `member` alone is not enough to meet `durable` in every layout.
     #[must_use]
-    pub fn needs_other_flushes(&self, member: StoreId) -> bool {
+    pub(crate) fn needs_other_flushes(&self, member: StoreId) -> bool {
         let counts = |layout| self.groups_in(layout).any(|(group, _)| group.members.contains(&member));
         self.durable > 0 && self.layouts().any(|layout| self.flushes_needed(layout) > usize::from(counts(layout)))
     }

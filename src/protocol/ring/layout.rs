@@ -18,9 +18,9 @@ use crate::protocol::types::{Bucket, ClusterId, NodeId, PartitionId, StoreId, To
 /// Default for `replicas_max`, the maximum length of an owner list.
 pub const DEFAULT_REPLICAS_MAX: u8 = 5;
 /// Upper limit of `replicas_max`.
-pub const REPLICAS_LIMIT: usize = 16;
+pub(crate) const REPLICAS_LIMIT: usize = 16;
 /// Default replication factor.
-pub const DEFAULT_N: u8 = 3;
+pub(crate) const DEFAULT_N: u8 = 3;
 /// The longest name, label or address in a layout, in bytes.
 pub(super) const TEXT_MAX: usize = 255;
 /// Maximum number of members in a layout.
@@ -116,7 +116,7 @@ pub struct BucketSettings {
 impl BucketSettings {
     /// Returns the requested replica count in `region`. The region may have fewer members ([`Layout::owners_in`]).
     #[must_use]
-    pub fn n_in(&self, region: &str) -> u8 {
+    pub(crate) fn n_in(&self, region: &str) -> u8 {
         self.n_in_region.iter().find(|(name, _)| name == region).map_or(self.n, |(_, n)| *n)
     }
 }
@@ -352,7 +352,7 @@ impl Layout {
 
     /// Finds the member with this node id, regardless of its store.
     #[must_use]
-    pub fn member_by_node(&self, node: NodeId) -> Option<MemberIndex> {
+    pub(crate) fn member_by_node(&self, node: NodeId) -> Option<MemberIndex> {
         let at = self.spec.members.binary_search_by_key(&node, |member| member.node).ok()?;
         u16::try_from(at).ok().map(MemberIndex)
     }
@@ -418,7 +418,7 @@ impl Layout {
 
     /// Returns whether `member` is a replica of `partition` for a bucket with these settings.
     #[must_use]
-    pub fn owns(&self, member: MemberIndex, partition: PartitionId, settings: &BucketSettings) -> bool {
+    pub(crate) fn owns(&self, member: MemberIndex, partition: PartitionId, settings: &BucketSettings) -> bool {
         self.owners(partition, settings).any(|(_, owners)| owners.contains(&member))
     }
 

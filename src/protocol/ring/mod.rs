@@ -16,7 +16,6 @@
 
 mod changes;
 mod codec;
-mod compat;
 mod grid;
 mod labels;
 mod layout;
@@ -26,14 +25,17 @@ mod release;
 mod settings;
 pub(crate) mod trailer;
 
-pub use changes::chain::{Chain, ChainError};
+pub use changes::chain::Chain;
+pub(crate) use changes::chain::ChainError;
 pub use changes::live::ChainView;
 pub(crate) use changes::majority::NoMajority;
 pub use changes::trackers::{Tracker, Trackers};
-pub use grid::{Grid, InvalidGrid};
+pub use grid::Grid;
+pub(crate) use grid::InvalidGrid;
+pub(crate) use layout::DEFAULT_N;
 pub use layout::{
-    BucketSettings, DEFAULT_N, DEFAULT_REPLICAS_MAX, Layout, LayoutError, LayoutHash, LayoutSpec, Member, MemberIndex,
-    Mode, REPLICAS_LIMIT, RegionOwners, Role,
+    BucketSettings, DEFAULT_REPLICAS_MAX, Layout, LayoutError, LayoutHash, LayoutSpec, Member, MemberIndex, Mode,
+    RegionOwners, Role,
 };
 pub(crate) use release::Release;
 pub(crate) use settings::feed::{FeedId, drops_majority};
@@ -42,14 +44,10 @@ pub(crate) use settings::kind::BucketKind;
 
 #[cfg(feature = "sim")]
 pub(crate) use changes::hold;
-pub use changes::{auto, bootstrap, change, live, operations, restored, risk, sync, trackers, validation};
-#[cfg(feature = "unstable")]
-pub use changes::{confirmation, replacement};
-#[cfg(not(feature = "unstable"))]
-pub(crate) use changes::{confirmation, replacement};
+pub use changes::{
+    auto, bootstrap, change, confirmation, live, operations, replacement, restored, risk, sync, trackers, validation,
+};
 pub(crate) use changes::{fleet, holders, movers};
 pub use planning::{planner, report};
 pub use settings::buckets;
 pub(crate) use settings::{exclusion, grouping, transactions};
-
-pub use compat::*;

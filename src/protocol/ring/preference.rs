@@ -15,7 +15,12 @@ impl Layout {
     /// # Panics
     /// If the grid has no such partition.
     #[must_use]
-    pub fn preference_list(&self, home: &str, partition: PartitionId, settings: &BucketSettings) -> Vec<MemberIndex> {
+    pub(crate) fn preference_list(
+        &self,
+        home: &str,
+        partition: PartitionId,
+        settings: &BucketSettings,
+    ) -> Vec<MemberIndex> {
         let (near, far): (Vec<_>, Vec<_>) = self.owners(partition, settings).partition(|(region, _)| *region == home);
         near.into_iter().chain(far).flat_map(|(_, owners)| owners).copied().collect()
     }
@@ -102,7 +107,7 @@ impl Chain {
     ///
     /// # Panics
     /// If the grid has no such partition.
-    pub fn fallback_stores<'a>(
+    pub(crate) fn fallback_stores<'a>(
         &'a self,
         partition: PartitionId,
         settings: &'a BucketSettings,

@@ -1,4 +1,4 @@
-//! The release that a member runs.
+//! The release that a node runs, or that a layout needs.
 
 use std::fmt;
 
@@ -7,22 +7,18 @@ use std::fmt;
 pub(crate) struct Release(pub(crate) u16, pub(crate) u16);
 
 impl Release {
-    /// The first release that confirms layouts, and catches up after a change has passed over it.
-    pub(crate) const CONFIRMATIONS: Self = Self(0, 5);
+    /// The oldest release that can run beside this build.
+    pub(crate) const PREVIOUS: Self = Self(0, 8);
     /// The first release that reads a layout with a trailer.
     pub(crate) const TRAILERS: Self = Self(0, 6);
     /// The first release that reads a layout in which a loss closes only a part of a fleet's stores.
     pub(crate) const LOSS_SCOPES: Self = Self(0, 7);
     /// The first release that reads a layout with an index of version 2.
     pub(crate) const INDEX_VERSION_2: Self = Self(0, 7);
-    /// The first release that merges two attempts of a write into one version.
-    pub(crate) const MERGED_ATTEMPTS: Self = Self(0, 8);
-    /// The first release that merges a touched value with its earlier copy.
-    pub(crate) const TOUCH: Self = Self(0, 8);
 
     /// Returns the release of this build.
     pub(crate) fn current() -> Self {
-        Self::parse(env!("CARGO_PKG_VERSION")).unwrap_or(Self::TRAILERS)
+        Self::parse(env!("CARGO_PKG_VERSION")).unwrap_or(Self::PREVIOUS)
     }
 
     /// Parses a version such as `0.5.0`.

@@ -1,9 +1,9 @@
 //! The lowest release that all members run, the members that do not vote yet, and the secondary indexes.
 //!
-//! They follow the [`LayoutSpec`] in format version 5. Provided that every member can read it, a cluster starts it when it
-//! is bootstrapped on disks, when it admits a node or creates an index, or at an operator's request. All later layouts inherit it.
+//! They follow the [`LayoutSpec`] in format version 5. A new cluster has that from the start. One from before release 0.6.0
+//! starts it once all members are up, or earlier with a join or an index. All later layouts inherit it.
 //!
-//! Without a trailer, a joiner votes from its second layout on. An abort must then remove joiners that are unreachable,
+//! A stored history can still have an unfinished join without a trailer. Such a joiner votes from its second layout on. An abort must then remove joiners that are unreachable,
 //! or they could cost the voters their majority. With one, a joiner votes only once its partitions are complete. An abort
 //! keeps it as a member that *awaits partitions*, and it can try again with the same store.
 
@@ -84,7 +84,7 @@ impl Layout {
     }
 
     /// Returns this layout with a vote for the members that own partitions in `complete`.
-    pub(super) fn promote_owners_of(&self, complete: &Self) -> Result<Self, LayoutError> {
+    pub(crate) fn promote_owners_of(&self, complete: &Self) -> Result<Self, LayoutError> {
         let mut trailer = self.trailer().cloned();
         trailer.iter_mut().for_each(|trailer| trailer.non_voters.retain(|store| !complete.is_owner(*store)));
         Self::with_trailer(self.spec().clone(), trailer)
@@ -101,17 +101,17 @@ impl Layout {
     }
 }
 
-/// Completes a change of members before it is proposed. If `next` admits a node, it records `lowest`, the lowest release
-/// of its members. Earlier joiners get their vote if their change is complete.
-pub(crate) fn prepare(view: ChainView<'_>, next: Layout, lowest: Option<Release>) -> Result<Layout, LayoutError> {
+/// Completes a change of members before it is proposed. If `next` admits a node, it starts format version 5. Earlier
+/// joiners get their vote if their change is complete.
+pub(crate) fn prepare(view: ChainView<'_>, next: Layout) -> Result<Layout, LayoutError> {
     let newest = view.chain.newest();
     let admits = next.members().iter().any(|member| !newest.has_store(member.store));
-    let known = lowest.filter(|lowest| admits && *lowest >= Release::TRAILERS);
-    let Some(lowest_release) = known.max(next.lowest_release()) else { return Ok(next) };
+    if !admits && next.trailer().is_none() {
+        return Ok(next);
+    }
 
     let non_voters = newest.non_voters_among(next.spec()).collect();
     let trailer = Trailer {
-        lowest_release,
         non_voters,
         indexes: newest.indexes_for(next.spec()),
         ..next.trailer().cloned().unwrap_or_else(Trailer::new)
@@ -120,11 +120,9 @@ pub(crate) fn prepare(view: ChainView<'_>, next: Layout, lowest: Option<Release>
     if view.is_complete() { next.promote_owners_of(newest) } else { Ok(next) }
 }
 
-/// Returns a successor that only starts format version 5, if every member can read it and no change is in progress.
-pub(crate) fn upgrade(view: ChainView<'_>, release_of: impl Fn(StoreId) -> Option<Release>) -> Option<Layout> {
-    let newest = view.chain.newest();
-    let is_readable = newest.members().iter().all(|member| release_of(member.store) >= Some(Release::TRAILERS));
-    if !is_readable || !view.is_complete() || newest.trailer().is_some() {
+/// Returns a successor that only starts format version 5, if the cluster lacks it and no change is in progress.
+pub(crate) fn upgrade(view: ChainView<'_>) -> Option<Layout> {
+    if !view.is_complete() || view.chain.newest().trailer().is_some() {
         return None;
     }
     change::repeat_newest(view.chain).ok()?.into_format_5().ok()

@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 /// Manifest format version.
-pub const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 1;
 /// Maximum length of a snapshot name in bytes.
-pub const NAME_MAX: usize = 64;
+pub(crate) const NAME_MAX: usize = 64;
 
 /// Description of a complete cluster snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ pub enum ManifestError {
 
 /// Returns whether `name` is a valid snapshot name, which must be safe to use as a directory name.
 #[must_use]
-pub fn is_valid_name(name: &str) -> bool {
+pub(crate) fn is_valid_name(name: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     (1..=NAME_MAX).contains(&name.len()) && name.bytes().all(plain) && !name.starts_with('.')
 }
@@ -96,7 +96,7 @@ impl Manifest {
     }
 
     /// Stores the encoded layout as hexadecimal.
-    pub fn set_layout_bytes(&mut self, bytes: &[u8]) {
+    pub(crate) fn set_layout_bytes(&mut self, bytes: &[u8]) {
         self.encoded = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]).map(hex_digit).collect();
     }
 }

@@ -14,11 +14,9 @@
 //! fails if any of these rules is removed. A [`Manifest`] describes the result. `replica`, `cluster` and `repair`
 //! suspend their work, `storage` makes the copies, and `ring::restored` builds the layout of a restored cluster.
 
-mod compat;
 mod manifest;
 mod round;
 
-pub use manifest::{FORMAT, Manifest, ManifestError, MemberCopy, NAME_MAX, is_valid_name};
+pub use manifest::Manifest;
+pub(crate) use manifest::{FORMAT, ManifestError, MemberCopy, NAME_MAX, is_valid_name};
 pub use round::{SnapshotDriver, SnapshotParticipant, SnapshotRoundId, SnapshotStep, SnapshotStepStatus};
-
-pub use compat::*;

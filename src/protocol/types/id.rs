@@ -98,7 +98,7 @@ pub struct Incarnation(pub u128);
 
 /// A random ID for one period in which a node owns a partition, from gaining it to dropping it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
-pub struct OwnershipId(pub u64);
+pub(crate) struct OwnershipId(pub(crate) u64);
 
 /// The writer in a dot or version vector entry. Unique per node, incarnation and period of owning a partition.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use thiserror::Error;
 
 /// Maximum length of a key, in bytes.
-pub const MAX_KEY_LEN: usize = 1024;
+pub(crate) const MAX_KEY_LEN: usize = 1024;
 /// Maximum length of a bucket name, in bytes.
-pub const MAX_BUCKET_LEN: usize = 128;
+pub(crate) const MAX_BUCKET_LEN: usize = 128;
 /// The suffix of a hidden bucket's name.
 const HIDDEN: char = '~';
 

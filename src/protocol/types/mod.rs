@@ -4,7 +4,6 @@
 //! `Token` is the only user of murmur3.
 
 pub(crate) mod collect;
-mod compat;
 pub(crate) mod entry;
 pub(crate) mod escape;
 mod id;
@@ -25,19 +24,19 @@ mod time;
 mod trace;
 pub(crate) mod version;
 
-pub use id::{ActorId, ClusterId, Digest, Incarnation, NodeId, OwnershipId, PartitionId, StoreId};
+pub(crate) use id::OwnershipId;
+pub use id::{ActorId, ClusterId, Digest, Incarnation, NodeId, PartitionId, StoreId};
 pub use index_query::IndexQuery;
 pub(crate) use invariant::invariant;
-pub use key::{Bucket, InvalidBucket, InvalidKey, Key, MAX_BUCKET_LEN, MAX_KEY_LEN, ObjectId, Token};
+pub(crate) use key::MAX_KEY_LEN;
+pub use key::{Bucket, InvalidBucket, InvalidKey, Key, ObjectId, Token};
 #[cfg(feature = "http")]
 pub(crate) use nearest::closest;
-pub use nearest::nearest;
+pub(crate) use nearest::nearest;
 pub use range::ListRange;
 pub(crate) use range::{PageSize, prefix_end};
-pub use setting::Setting;
+pub(crate) use setting::Setting;
 pub use stamp::Stamp;
 pub use time::{Mono, Wall};
 pub(crate) use time::{whole_micros, whole_millis};
 pub use trace::{RequestName, Trace, TraceId};
-
-pub use compat::*;

@@ -4,7 +4,7 @@ use super::parse::excerpt;
 
 /// Returns the entry of `words` with the smallest edit distance to `word`, or `None` if there are no entries.
 #[must_use]
-pub fn nearest<'a>(word: &str, words: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub(crate) fn nearest<'a>(word: &str, words: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     words.into_iter().min_by_key(|candidate| edit_distance(word, candidate))
 }
 

@@ -86,7 +86,7 @@ impl ListRange {
         Self { start: Bytes::copy_from_slice(prefix), end: prefix_end(prefix).map(Bytes::from), ..Self::default() }
     }
 
-    /// Returns whether this is the default, which releases before 0.5.0 can list too.
+    /// Returns whether this is the default.
     pub(crate) fn is_plain(&self) -> bool {
         self.start.is_empty() && self.end.is_none() && !self.reverse && self.index.is_none() && self.delimiter.is_none()
     }

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::Serialize;
 use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
@@ -25,9 +24,10 @@ use super::problem::Problem;
 use super::response_size;
 use super::route_table::{Call, Reply, json};
 use crate::kv::batch::{BatchItem, BatchResult, MAX_BATCH_BYTES, MAX_BATCH_OPS, check_count, run_items_with};
-use crate::kv::wire::batch::{BatchDefaults, OPERATION_FIELDS, ResultDocument, derive_idempotency_key};
-use crate::kv::wire::batch_item::{ExtraFields, ItemDocument, UPDATE_FIELDS};
-use crate::kv::{Error, ErrorCode, ErrorReason, Lifetime, Patch, ReadAnswer, SiblingView, Update, WriteRequest, wire};
+use crate::kv::wire::batch::{
+    BatchDefaults, OPERATION_FIELDS, OperationDocument, ResultDocument, UPDATE_FIELDS, derive_idempotency_key,
+};
+use crate::kv::{Error, ErrorCode, Lifetime, Patch, ReadAnswer, SiblingView, Update, WriteRequest, wire};
 use crate::platform::request::{Report, Timeline};
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::collect::CollectMap as _;
@@ -61,8 +61,8 @@ pub(super) async fn handle_batch(call: Call<'_>) -> Result<Reply, Problem> {
     let attempt = Attempt { key: key.as_deref(), retry_age, lookup: params::attempt_lookup(&parts.headers, None)? };
     let results =
         run_operations(api, caller, &query, documents, attempt, begun.trace(&parts.headers), as_envelope).await?;
-    let results = results.into_iter().map(|mut body| {
-        let explain = Explanation::merge(api, body.document.explain.take(), body.report.take(), begun.at);
+    let results = results.into_iter().map(|(mut body, report)| {
+        let explain = Explanation::merge(api, body.explain.take(), report, begun.at);
         Explained { explain, body }
     });
     let mut response: Reply = json(&BTreeMap::from([("results", Vec::from_iter(results))]))?;
@@ -78,41 +78,7 @@ fn too_large() -> Problem {
     Error::refused(ErrorCode::ValueTooLarge, detail).into()
 }
 
-/// A result with the fields that [`ResultDocument`] cannot gain.
-#[derive(Serialize)]
-struct ItemResult {
-    #[serde(flatten)]
-    document: ResultDocument,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<String>,
-    /// Replaces the error in `document`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<Box<ItemError>>,
-    #[serde(skip)]
-    report: Option<Report>,
-}
-
-#[derive(Serialize)]
-struct ItemError {
-    #[serde(flatten)]
-    document: wire::ProblemDocument,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    reason: Option<ErrorReason>,
-}
-
-impl ItemResult {
-    fn new(mut document: ResultDocument, reason: Option<ErrorReason>) -> Self {
-        let error = document.error.take().map(|document| Box::new(ItemError { document, reason }));
-        Self { document, version: None, error, report: None }
-    }
-
-    fn failed(problem: Problem) -> Self {
-        let reason = problem.reason();
-        Self::new(ResultDocument::of_problem(problem.document()), reason)
-    }
-}
-
-fn parse_operations(body: &[u8], caller: &Caller<'_>) -> Result<Vec<ItemDocument>, Problem> {
+fn parse_operations(body: &[u8], caller: &Caller<'_>) -> Result<Vec<OperationDocument>, Problem> {
     let bad = |detail: String| Problem::bad_parameter(format!("invalid request body: {detail}"));
     let BatchBody(operations) =
         serde_json::from_slice(without_bom(body)).map_err(|invalid| bad(invalid.to_string()))?;
@@ -123,12 +89,9 @@ fn parse_operations(body: &[u8], caller: &Caller<'_>) -> Result<Vec<ItemDocument
         let is_denied =
             fields.others.get("bucket").and_then(Json::as_str).is_some_and(|bucket| !caller.can_see(bucket));
         let update = fields.update(is_denied).map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
-        let mut members = fields.others;
-        let extra = ExtraFields::NAMES.iter().filter_map(|name| members.remove_entry(*name)).collect();
-        let extra = serde_path_to_error::deserialize(Json::Object(extra))
-            .map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
+        let members = fields.others;
         if let Some(unknown) = members.keys().find(|name| !OPERATION_FIELDS.contains(&name.as_str())) {
-            let known = [&OPERATION_FIELDS[..], &ExtraFields::NAMES, &UPDATE_FIELDS].concat();
+            let known = [&OPERATION_FIELDS[..], &UPDATE_FIELDS].concat();
             let advice = fields::advice_for_foreign_name(unknown, &known)
                 .or_else(|| {
                     closest(unknown, known.iter().copied()).map(|suggestion| format!("did you mean {suggestion}?"))
@@ -138,7 +101,7 @@ fn parse_operations(body: &[u8], caller: &Caller<'_>) -> Result<Vec<ItemDocument
         }
         let document = serde_path_to_error::deserialize(Json::Object(members))
             .map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
-        Ok(ItemDocument { document, extra, update })
+        Ok(OperationDocument { update, ..document })
     };
     let mut documents = Vec::with_capacity(count);
     for operation in operations.into_iter().enumerate() {
@@ -279,18 +242,18 @@ struct Attempt<'a> {
     lookup: AttemptLookup,
 }
 
-/// Runs the valid operations and returns a result for every operation, in request order.
+/// Runs the valid operations and returns every operation's result and the report of its steps, in request order.
 async fn run_operations(
     api: &Api,
     caller: &Caller<'_>,
     query: &Query<'_>,
-    documents: Vec<ItemDocument>,
+    documents: Vec<OperationDocument>,
     attempt: Attempt<'_>,
     trace: Option<Trace>,
     as_envelope: bool,
-) -> Result<Vec<ItemResult>, Problem> {
-    for same_bucket in documents.chunk_by(|one, next| one.document.bucket == next.document.bucket) {
-        if let Ok(id) = same_bucket[0].document.id() {
+) -> Result<Vec<(ResultDocument, Option<Report>)>, Problem> {
+    for same_bucket in documents.chunk_by(|one, next| one.bucket == next.bucket) {
+        if let Ok(id) = same_bucket[0].id() {
             api.wait_for_settings(&id.bucket).await?;
         }
     }
@@ -321,10 +284,8 @@ async fn run_operations(
         run_items_with(&*api.kv, &*api.env.clock, operations, &api.batch_slots, &timelines, limit).await?.into_iter();
     let mut reports = timelines.iter().map(Timeline::take_report);
     let encode = |result: Result<ObjectId, Problem>| match result {
-        Err(invalid) => Some(ItemResult::failed(invalid)),
-        Ok(id) => done
-            .next()
-            .map(|done| ItemResult { report: reports.next().flatten(), ..encode_result(api, &id, done, as_envelope) }),
+        Err(invalid) => Some((ResultDocument::of_problem(invalid.document()), None)),
+        Ok(id) => done.next().map(|done| (encode_result(api, &id, done, as_envelope), reports.next().flatten())),
     };
     let mut encoded = Vec::with_capacity(results.len());
     encoded.extend(results.into_iter().filter_map(encode));
@@ -334,13 +295,19 @@ async fn run_operations(
 fn operation(
     api: &Api,
     query: &Query<'_>,
-    ItemDocument { document, extra, update }: ItemDocument,
+    mut document: OperationDocument,
     trace: Option<Trace>,
     index: usize,
     attempt: Attempt<'_>,
 ) -> Result<BatchItem, Problem> {
     let default = BatchDefaults { trace, ..query.batch_options(&api.limits_of(&document.id()?.bucket))? };
-    let is_touch = extra.touch == Some(true);
+    let OperationDocument { ignore_limits, keep_ttl, one_round_trip, .. } = document;
+    let expires_at = document.expires_at.take();
+    let if_match = document.if_match.take();
+    let if_none_match = document.if_none_match.take();
+    let update = document.update.take();
+
+    let is_touch = document.touch == Some(true);
     if is_touch && (document.op != "patch" || update.as_ref().is_some_and(|update| *update != Update::new())) {
         return Err(Problem::bad_parameter("touch applies only to a patch that changes nothing else"));
     }
@@ -353,18 +320,18 @@ fn operation(
         None => document.operation(&default)?.into(),
     };
     let stores_value = matches!(&item, BatchItem::Write(request) if !request.is_delete());
-    let expires_at = extra.expires_at.map(|text| params::expires_at(&text, stores_value)).transpose()?;
-    let condition = wire::parse_condition(extra.if_match.as_deref(), extra.if_none_match.as_deref())?;
+    let expires_at = expires_at.map(|text| params::expires_at(&text, stores_value)).transpose()?;
+    let condition = wire::parse_condition(if_match.as_deref(), if_none_match.as_deref())?;
     match &mut item {
         BatchItem::Read(..) if condition.is_some() => {
             return Err(Problem::bad_parameter("if_match and if_none_match do not apply to a get; remove them"));
         }
-        BatchItem::Read(..) if extra.keep_ttl.is_some() || extra.one_round_trip.is_some() => {
+        BatchItem::Read(..) if keep_ttl.is_some() || one_round_trip.is_some() => {
             return Err(Problem::bad_parameter("keep_ttl and one_round_trip do not apply to a get; remove them"));
         }
         BatchItem::Read(..) => {}
         BatchItem::Write(request) => {
-            request.ignores_limits = extra.ignore_limits.unwrap_or(false);
+            request.ignores_limits = ignore_limits.unwrap_or(false);
             if !request.ignores_limits
                 && let Some(value) = &request.value
             {
@@ -377,8 +344,8 @@ fn operation(
                 request.options.idempotency_key = attempt.key.map(|key| derive_idempotency_key(key, index));
             }
             request.retry_age = attempt.retry_age;
-            request.lookup = if extra.one_round_trip == Some(true) { AttemptLookup::Never } else { attempt.lookup };
-            request.keep_ttl = extra.keep_ttl.unwrap_or(false);
+            request.lookup = if one_round_trip == Some(true) { AttemptLookup::Never } else { attempt.lookup };
+            request.keep_ttl = keep_ttl.unwrap_or(false);
             request.expires_at = expires_at;
             request.condition = condition;
         }
@@ -394,20 +361,18 @@ fn authorize(api: &Api, caller: &Caller<'_>, item: &BatchItem) -> Result<ObjectI
     }
 }
 
-fn encode_result(api: &Api, id: &ObjectId, done: BatchResult, as_envelope: bool) -> ItemResult {
+fn encode_result(api: &Api, id: &ObjectId, done: BatchResult, as_envelope: bool) -> ResultDocument {
     let mut result = match done {
-        BatchResult::Read(Ok(answer)) => ItemResult::new(encode_read_result(id, answer, as_envelope), None),
-        BatchResult::Wrote(Ok(answer)) => ItemResult::new(ResultDocument::of_write(answer), None),
-        BatchResult::Read(Err(error)) => ItemResult::failed(Problem::of_read(error)),
+        BatchResult::Read(Ok(answer)) => encode_read_result(id, answer, as_envelope),
+        BatchResult::Wrote(Ok(answer)) => ResultDocument::of_write(answer),
+        BatchResult::Read(Err(error)) => ResultDocument::of_problem(Problem::of_read(error).document()),
         BatchResult::Wrote(Err(error)) => {
             let etag = error.current_version().map(|version| version.to_string());
-            let mut result = ItemResult::failed(error.into());
-            result.document.etag = etag;
-            result
+            ResultDocument { etag, ..ResultDocument::of_problem(Problem::from(error).document()) }
         }
     };
     if atomic::is_linearizable(api, &id.bucket) {
-        result.version.clone_from(&result.document.etag);
+        result.version.clone_from(&result.etag);
     }
     result
 }

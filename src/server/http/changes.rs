@@ -90,7 +90,7 @@ impl Format {
     fn error(self, problem: Problem) -> Bytes {
         let mut text = Vec::new();
         // `EventSource` has an event of its own that is named `error`.
-        self.append(&mut text, "problem", &ErrorLine { error: problem.document() });
+        self.append(&mut text, "problem", &ErrorLine { error: problem.stream_error() });
         text.into()
     }
 }

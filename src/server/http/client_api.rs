@@ -19,7 +19,7 @@ use crate::kv::admin::{BucketDetails, BucketList, BucketSpec, MemberIdentity, Ow
 use crate::kv::wire::batch::{BatchDocument, Results};
 use crate::kv::wire::changes::{ChangeDocument, ChangePageDocument, CursorLine, InvalidationsDocument};
 use crate::kv::wire::elements::{AppendDocument, ElementsDocument};
-use crate::kv::wire::range::{FolderDocument, RangeKeyDocument, RangePageDocument};
+use crate::kv::wire::range::{FolderDocument, KeyDocument, PageDocument};
 use crate::kv::wire::transaction::{TransactionDocument, TransactionResults};
 use crate::kv::wire::{ENVELOPE_TYPE, Envelope, LINES_TYPE, TrailerLine};
 use crate::platform::security::tokens::Right;
@@ -86,7 +86,7 @@ fn any_schema(_: &mut SchemaGenerator) -> Schema {
 /// Returns the schema of a streamed key listing.
 fn ndjson_schema(generator: &mut SchemaGenerator) -> Schema {
     let compact = schema::<CompactKey<'_>>(generator);
-    let key = schema::<RangeKeyDocument>(generator);
+    let key = schema::<KeyDocument>(generator);
     let trailer = schema::<TrailerLine>(generator);
     let folder = schema::<FolderDocument>(generator);
     let description = "One key or folder per line, followed by a trailer line.";
@@ -94,8 +94,7 @@ fn ndjson_schema(generator: &mut SchemaGenerator) -> Schema {
 }
 
 fn page_schema(generator: &mut SchemaGenerator) -> Schema {
-    let forms =
-        [schema::<RangePageDocument>, schema::<CompactPage<'_>>, schema::<lists::KeyCount>].map(|of| of(generator));
+    let forms = [schema::<PageDocument>, schema::<CompactPage<'_>>, schema::<lists::KeyCount>].map(|of| of(generator));
     json_schema!({"anyOf": forms})
 }
 
@@ -386,7 +385,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         requires: Requirement::Bucket(Right::Read),
         description: "List a page of the keys and values that a creation or purge hid on unreachable members",
         parameters: &["cursor", "timeout"],
-        answers: &[ok(&[json_of::<RangePageDocument>()])],
+        answers: &[ok(&[json_of::<PageDocument>()])],
         problems: &[BUCKET, &[of(ErrorCode::QuorumUnavailable)]],
         serve: Some(|call| Box::pin(buckets::list_stranded(call))),
         ..GET
@@ -442,7 +441,7 @@ pub(super) const TABLE: &[Endpoint] = &[
                 body: None,
             }],
             ..ok(&[
-                BodyFormat { schema: page_schema, ..json_of::<RangePageDocument>() },
+                BodyFormat { schema: page_schema, ..json_of::<PageDocument>() },
                 BodyFormat { media_type: LINES_TYPE, schema: ndjson_schema },
             ])
         }],

@@ -24,7 +24,7 @@ use super::route_table::{Call, Reply, typed_response};
 use crate::kv::ErrorReason;
 use crate::kv::folders::Listed;
 use crate::kv::usage::MIN_RETRY_DELAY;
-use crate::kv::wire::range::{FolderDocument, RangeKeyDocument, RangePageDocument};
+use crate::kv::wire::range::{FolderDocument, KeyDocument, PageDocument};
 use crate::kv::wire::{LINES_TYPE, ListTrailer, TrailerLine};
 use crate::kv::{Error, ErrorCode, FEW_KEYS, GapsSeen, ListCursor, ListOptions, ListRange, MAX_PAGE_KEYS, RangePage};
 use crate::platform::request::Continuation;
@@ -157,10 +157,10 @@ async fn fetch_page<'a>(
     }
 }
 
-fn document(bucket: &Bucket, page: &RangePage, folders: Option<Vec<FolderDocument>>) -> RangePageDocument {
-    RangePageDocument {
+fn document(bucket: &Bucket, page: &RangePage, folders: Option<Vec<FolderDocument>>) -> PageDocument {
+    PageDocument {
         bucket: bucket.to_string(),
-        keys: page.keys.iter().map(RangeKeyDocument::from).collect(),
+        keys: page.keys.iter().map(KeyDocument::from).collect(),
         folders,
         cursor: page.cursor.clone(),
         gaps: page.gaps.clone(),
@@ -214,7 +214,7 @@ impl KeyStream {
             for entry in &page.take_entries(&self.range) {
                 match entry {
                     Listed::Key(key) if self.is_compact => append_json_line(&mut text, &CompactKey::from(key)),
-                    Listed::Key(key) => append_json_line(&mut text, &RangeKeyDocument::from(key)),
+                    Listed::Key(key) => append_json_line(&mut text, &KeyDocument::from(key)),
                     Listed::Folder(folder) => append_json_line(&mut text, &FolderDocument::from(folder)),
                 }
             }
@@ -238,7 +238,7 @@ impl KeyStream {
             keys: self.keys,
             cursor,
             gaps: self.gaps.gaps().to_vec(),
-            error: error.map(|error| Problem::of_read(error).document()),
+            error: error.map(|error| Problem::of_read(error).stream_error()),
         };
         append_json_line(&mut text, &TrailerLine { trailer });
         (text.into(), None)

@@ -58,12 +58,14 @@ pub use api::Api;
 pub(crate) use console::ListenAddresses;
 #[cfg(feature = "cli")]
 pub(crate) use params::check_header_safe;
-pub use routes::Routes;
+pub(crate) use routes::Routes;
 pub use serve::serve;
-pub(crate) use serve::serve_secured;
+#[cfg(feature = "tls")]
+pub(crate) use serve::with_tls;
 
-pub use crate::server::listener::accept::ServeLimits;
+pub use crate::server::listener::accept::{Accept, ServeLimits, Stream};
 pub use crate::server::listener::admin_token::AdminToken;
+pub use crate::server::listener::connections::Connections;
 pub use crate::server::listener::limits::RequestLimits;
 pub use crate::server::listener::open_files::connections_within_files;
 pub use crate::server::listener::socket::TcpSocket;

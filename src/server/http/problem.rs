@@ -21,8 +21,6 @@ pub(super) struct Problem(Box<Inner>);
 #[derive(Debug)]
 struct Inner {
     document: ProblemDocument,
-    reason: Option<ErrorReason>,
-    condition: Option<usize>,
     envelope: Option<Explained<Envelope>>,
     headers: HeaderMap,
 }
@@ -32,10 +30,6 @@ struct Inner {
 struct Body<'a> {
     #[serde(flatten)]
     problem: &'a ProblemDocument,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    reason: Option<ErrorReason>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    condition: Option<usize>,
     #[serde(flatten)]
     envelope: Option<Explained<Envelope>>,
 }
@@ -47,7 +41,7 @@ impl Problem {
         let mut document = ProblemDocument::of(refused, code.status.as_u16(), code.title, None);
         document.kind = wire::problem_type(code.name);
         code.name.clone_into(&mut document.code);
-        Self(Box::new(Inner { document, reason: None, condition: None, envelope: None, headers: HeaderMap::new() }))
+        Self(Box::new(Inner { document, envelope: None, headers: HeaderMap::new() }))
     }
 
     /// Converts a read error. Reads are safe to repeat, so the retry advice never requires an idempotency key.
@@ -60,7 +54,6 @@ impl Problem {
             return Self::new(codes::ORIGIN_FAILED, error.detail);
         }
         let reason = error.reason();
-        let condition = error.failed_condition();
         let own_code = match reason {
             Some(ErrorReason::NotLinearizable) => Some(codes::PRECONDITION_NEEDS_CAS),
             Some(ErrorReason::CursorExpired) => Some(codes::CURSOR_EXPIRED),
@@ -71,7 +64,7 @@ impl Problem {
         };
         if let Some(code) = own_code {
             let mut problem = Self::new(code, error.detail);
-            problem.0.reason = reason;
+            problem.0.document.reason = reason.map(ErrorReason::name);
             if code == codes::RATE_LIMITED
                 && let Some(delay) = error.retry_after
             {
@@ -91,7 +84,7 @@ impl Problem {
             _ => None,
         };
         let document = ProblemDocument::of(error, status.as_u16(), title, retry);
-        Self(Box::new(Inner { document, reason, condition, envelope: None, headers: HeaderMap::new() }))
+        Self(Box::new(Inner { document, envelope: None, headers: HeaderMap::new() }))
     }
 
     /// Removes the retry advice.
@@ -157,8 +150,13 @@ impl Problem {
         self.0.document
     }
 
+    /// Returns the error that ends a stream, which has a code and no reason.
+    pub(super) fn stream_error(self) -> ProblemDocument {
+        ProblemDocument { reason: None, ..self.0.document }
+    }
+
     pub(super) fn reason(&self) -> Option<ErrorReason> {
-        self.0.reason
+        self.0.document.reason.as_deref().and_then(ErrorReason::parse)
     }
 
     pub(super) fn status(&self) -> StatusCode {
@@ -172,9 +170,9 @@ impl Problem {
     /// Builds the response. `entropy` adds jitter to `Retry-After` on 429 and 503.
     pub(super) fn into_response<B: From<Bytes>>(self, request_id: &str, entropy: &Entropy) -> Response<B> {
         let status = self.status();
-        let Inner { mut document, reason, condition, envelope, headers } = *self.0;
+        let Inner { mut document, envelope, headers } = *self.0;
         request_id.clone_into(&mut document.request_id);
-        let body = serde_json::to_vec(&Body { problem: &document, reason, condition, envelope });
+        let body = serde_json::to_vec(&Body { problem: &document, envelope });
         let mut response = Response::new(B::from(body.unwrap_or_default().into()));
         *response.status_mut() = status;
         *response.headers_mut() = headers;

@@ -6,19 +6,17 @@
 
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use axum::serve::Listener;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{HttpService, service_fn};
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
+#[cfg(feature = "tls")]
 use super::api::Api;
 use super::guarded_body::GuardedBody;
 use super::hang_up::HangUpDetector;
@@ -32,37 +30,30 @@ use crate::protocol::types::Setting;
 use crate::server::listener::accept::{Accept, Protocol, ServeLimits, Stream, accept_loop};
 use crate::server::listener::connections::{CloseSignal, Connection, Connections};
 use crate::server::listener::response_budget::ResponseBudget;
+#[cfg(feature = "tls")]
 use crate::server::listener::socket::TcpSocket;
 #[cfg(feature = "tls")]
 use crate::server::listener::tls::TlsListener;
 
 /// Serves `routes` on `listener` until `shutdown`, then drains. Returns when all connections have closed. Updated
 /// limits apply to new connections only.
-pub async fn serve<L: Listener>(
-    listener: L,
+pub async fn serve(
+    listener: impl Accept,
     routes: impl Into<Routes>,
+    connections: Arc<Connections>,
     limits: impl Into<Setting<ServeLimits>>,
     env: Env,
     metrics: Arc<Metrics>,
     shutdown: CancellationToken,
 ) {
     let http = Http { routes: Arc::new(routes.into()), env: env.clone() };
-    accept_loop(AxumListener(listener), http, Connections::new(), limits.into(), env, metrics, shutdown).await;
+    accept_loop(listener, http, connections, limits.into(), env, metrics, shutdown).await;
 }
 
-/// Like [`serve`], but applies the node's TLS policy and records client addresses for the audit log.
-pub(crate) async fn serve_secured(
-    socket: TcpSocket,
-    routes: Routes,
-    connections: Arc<Connections>,
-    limits: Setting<ServeLimits>,
-    api: Arc<Api>,
-    shutdown: CancellationToken,
-) {
-    #[cfg(feature = "tls")]
-    let socket = TlsListener::new(socket, Arc::clone(&api.security), api.env.clone(), tls_required);
-    let http = Http { routes: Arc::new(routes), env: api.env.clone() };
-    accept_loop(socket, http, connections, limits, api.env.clone(), Arc::clone(&api.metrics), shutdown).await;
+/// Applies the node's TLS policy to a socket.
+#[cfg(feature = "tls")]
+pub(crate) fn with_tls(socket: TcpSocket, api: &Api) -> TlsListener {
+    TlsListener::new(socket, Arc::clone(&api.security), api.env.clone(), tls_required)
 }
 
 /// Returns the response to a request in clear text when the node requires TLS.
@@ -79,30 +70,6 @@ fn tls_required(cause: &crate::platform::security::tls::error::TlsError) -> Vec<
         "HTTP/1.1 {status}\r\ncontent-type: {PROBLEM_TYPE}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
     );
     response.into_bytes()
-}
-
-impl Listener for TcpSocket {
-    type Io = TcpStream;
-    type Addr = SocketAddr;
-
-    async fn accept(&mut self) -> (Self::Io, Self::Addr) {
-        self.next_connection().await
-    }
-
-    fn local_addr(&self) -> std::io::Result<Self::Addr> {
-        self.address()
-    }
-}
-
-/// A listener of axum's, whose addresses need not be socket addresses.
-struct AxumListener<L>(L);
-
-impl<L: Listener> Accept for AxumListener<L> {
-    type Io = L::Io;
-
-    async fn accept(&mut self) -> (Self::Io, Option<SocketAddr>) {
-        (self.0.accept().await.0, None)
-    }
 }
 
 struct Http {

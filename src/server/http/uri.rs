@@ -1,38 +1,21 @@
 //! Parsing of bucket and key from the request path. Names are percent-decoded **once** and never normalised, so every
 //! storable key is addressable (`/`, `%2F`, `.`, `..`, spaces, arbitrary bytes).
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
+use percent_encoding::percent_decode_str;
 
 use super::problem::Problem;
 use crate::kv::wire;
 use crate::protocol::types::{Bucket, Key, ObjectId};
 
-fn hex_digit(byte: u8) -> Option<u8> {
-    (byte as char).to_digit(16).and_then(|digit| u8::try_from(digit).ok())
-}
-
 /// Decodes percent escapes once. Returns `None` for a truncated or non-hexadecimal escape.
 pub(super) fn percent_decode(raw: &str) -> Option<Bytes> {
-    let raw = raw.as_bytes();
-    if !raw.contains(&b'%') {
-        return Some(Bytes::copy_from_slice(raw));
-    }
-    let mut out = Vec::with_capacity(raw.len());
-    let mut rest = raw;
-    while let Some((first, after)) = rest.split_first() {
-        rest = match (first, after) {
-            (b'%', [high, low, after @ ..]) => {
-                out.push(hex_digit(*high)? << 4 | hex_digit(*low)?);
-                after
-            }
-            (b'%', _) => return None,
-            (plain, after) => {
-                out.push(*plain);
-                after
-            }
-        };
-    }
-    Some(out.into())
+    // The library keeps a bad escape as text, which would make `%zz` a second name for the key `%25zz`.
+    let is_escape =
+        |rest: &str| rest.as_bytes().get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
+    raw.split('%').skip(1).all(is_escape).then(|| Cow::from(percent_decode_str(raw)).into_owned().into())
 }
 
 /// Parses the object ID from the part of `path` after `prefix`, and the `key_b64` parameter.
@@ -69,7 +52,7 @@ mod tests {
     #[test]
     fn escapes_are_decoded_once() {
         assert_eq!(percent_decode("a%2Fb%252F+").as_deref(), Some(&b"a/b%2F+"[..]));
-        for bad in ["%", "%4", "%4g", "a%%41", "%+1"] {
+        for bad in ["%", "%4", "%4g", "a%%41", "%+1", "%zz", "%é", "%41%"] {
             assert_eq!(percent_decode(bad), None, "{bad}");
         }
     }

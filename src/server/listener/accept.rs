@@ -56,12 +56,13 @@ impl Default for ServeLimits {
 }
 
 /// The byte stream of a client connection.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
+pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Stream for T {}
 
 /// A source of client connections.
-pub(crate) trait Accept {
+pub trait Accept {
+    /// The stream of an accepted connection.
     type Io: Stream;
 
     /// Waits for a connection, and returns it with the client's address if that is known. Must be cancel safe.

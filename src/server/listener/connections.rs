@@ -45,7 +45,7 @@ struct Registry {
 }
 
 /// The open connections of a listener.
-pub(crate) struct Connections {
+pub struct Connections {
     /// Distinguishes the listeners that share the registry.
     listener: u64,
     registry: Arc<Mutex<Registry>>,
@@ -79,7 +79,9 @@ impl State {
 }
 
 impl Connections {
-    pub(crate) fn new() -> Arc<Self> {
+    /// Creates an empty set, which shares its limit with no other listener.
+    #[must_use]
+    pub fn new() -> Arc<Self> {
         Arc::new(Self { listener: 0, registry: Arc::default(), rank_counter: Arc::new(AtomicU64::new(BUSY)) })
     }
 

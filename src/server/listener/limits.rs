@@ -31,7 +31,7 @@ pub struct RequestLimits {
 
 impl RequestLimits {
     /// Longest timeout a request may specify.
-    pub const MAX_TIMEOUT: Duration = Duration::from_secs(30);
+    pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(30);
 
     /// Returns the limits and defaults with a bucket's overrides applied.
     pub(crate) fn for_bucket(self, node: &dyn NodeView, bucket: &Bucket) -> Self {

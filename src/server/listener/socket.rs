@@ -69,10 +69,6 @@ impl TcpSocket {
             }
         }
     }
-
-    pub(crate) fn address(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
-    }
 }
 
 impl Accept for TcpSocket {

@@ -207,9 +207,7 @@ fn split(output: Bytes, program: &Program) -> Result<Vec<Reply>, Failure> {
 
 fn failure_of(error: Error) -> Failure {
     match error.reason() {
-        Some(ErrorReason::TransactionTooLarge | ErrorReason::TransactionsUnavailable) => {
-            Failure::NoTransaction(error.detail)
-        }
+        Some(ErrorReason::TransactionTooLarge) => Failure::NoTransaction(error.detail),
         _ if error.code == ErrorCode::DiskFull => Failure::DiskFull(error.detail),
         _ => Failure::of_write(error),
     }

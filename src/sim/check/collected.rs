@@ -20,8 +20,6 @@ use crate::protocol::causality::{Dot, VersionVector};
 use crate::protocol::types::whole_micros;
 use crate::sim::history::{Event, Line, Verb};
 
-pub use crate::sim::compat::check_collected_aliases::*;
-
 /// Per-object state accumulated while scanning the history.
 #[derive(Default)]
 struct Object {

@@ -15,8 +15,6 @@ use super::{IndexedHistory, Violation, name};
 use crate::protocol::causality::VersionVector;
 use crate::sim::history::{Event, Line, Verb};
 
-pub use crate::sim::compat::check_exemptions_aliases::*;
-
 /// Rollback of a data directory. Times are on the history recorder's clock.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RollbackWindow {
@@ -35,7 +33,12 @@ const READ_RULES: [&str; 5] = ["stale", "went-back", "own-write-missed", "sessio
 
 /// Returns the `violations` that none of the rollbacks explains. `n` is the replication factor.
 #[must_use]
-pub fn unexplained(lines: &[Line], n: u8, violations: Vec<Violation>, rollbacks: &[RollbackWindow]) -> Vec<Violation> {
+pub(crate) fn unexplained(
+    lines: &[Line],
+    n: u8,
+    violations: Vec<Violation>,
+    rollbacks: &[RollbackWindow],
+) -> Vec<Violation> {
     if rollbacks.is_empty() {
         return violations;
     }

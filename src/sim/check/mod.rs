@@ -6,7 +6,7 @@
 //! - [`mono`]: quorum reads are monotonic (I-MONO).
 //! - [`session`]: per-client session guarantees hold (I-SESSION).
 //! - [`converge`]: all replicas store the same bytes (I-CONVERGE).
-//! - [`exemptions`]: exempts stale reads caused by an undetected rollback, the only injected fault that read guarantees do
+//! - `exemptions`: exempts stale reads caused by an undetected rollback, the only injected fault that read guarantees do
 //!   not survive.
 //! - [`collected`]: adjusts histories for tombstone GC and detects resurrected values.
 //!
@@ -22,13 +22,11 @@ use crate::protocol::causality::{Dot, VersionVector, decode_object};
 use crate::protocol::types::Stamp;
 
 pub mod collected;
-pub mod exemptions;
+pub(crate) mod exemptions;
 pub mod lost;
 pub mod mono;
 pub mod overlap;
 pub mod session;
-
-pub use crate::sim::compat::check_aliases::*;
 
 /// Violation of a guarantee, found by a checker.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -140,7 +140,7 @@ fn undelivered_calls_fail_as_not_sent_or_rejected() {
         let refused = SimTransport::new(&pair.net, clock.clone());
         refused.serve(hello("d", 4), echo(&clock, SECOND, Some(1)));
         let refused_by_d = pair.a.call("d:1", None, make_request(), SECOND).await;
-        assert_eq!(refused_by_d, Err(CallError::Rejected("not you".to_owned())));
+        assert_eq!(refused_by_d, Err(CallError::rejected(RejectionCause::Other, "not you")));
         assert_eq!(pair.received(), [0; 0]);
     });
 }

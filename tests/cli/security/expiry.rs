@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::net::TcpStream;
 
-use quorate::env::Env;
+use quorate::platform::env::Env;
 
 use super::site::{Site, TOKENS, eventually, reload, wait_for_log};
 use crate::support::cpu;

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use quorate::http::openapi;
+use quorate::server::http::openapi;
 use serde_json::{Value, json};
 
 use super::site::{Site, TOKENS, reload, wait_for_log};

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use quorate::{Client, Kv, Level, WriteOptions};
+use quorate::options::WriteOptions;
+use quorate::{Client, Kv, Level};
 
 use super::site::{Site, TLS, eventually, reload, wait_for_log};
 use crate::support::data::{id, value, write};

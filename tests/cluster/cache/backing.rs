@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use quorate::kv::admin::{BucketAdmin, Precondition};
 use quorate::kv::cache::CacheOutcome::{Hit, Loaded, Stale};
-use quorate::{Kv, Level, Lifetime, NearCache, ReadOptions, Session, WriteOptions};
+use quorate::options::{Lifetime, ReadOptions, WriteOptions};
+use quorate::{Kv, Level, NearCache, Session};
 use serde_json::json;
 
 use super::{TIMEOUT, configure, eventually, id, put, read, reading, two_regions, writing};

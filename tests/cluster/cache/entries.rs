@@ -6,7 +6,9 @@ use futures_util::future::join_all;
 use quorate::kv::admin::BucketAdmin;
 use quorate::kv::cache::CacheKv;
 use quorate::kv::cache::CacheOutcome::{Hit, Miss};
-use quorate::{ErrorCode, Kv, Lifetime, ListOptions, WriteOptions};
+use quorate::listing::ListOptions;
+use quorate::options::{Lifetime, WriteOptions};
+use quorate::{ErrorCode, Kv};
 use serde_json::json;
 
 use super::loader::{found, load};

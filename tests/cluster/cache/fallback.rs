@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use quorate::env::{BoxFuture, Env};
 use quorate::errors::CacheProblemKind::{self, NotStored, ReadFailed, SettingsLost, SlowLoad, Undecodable};
 use quorate::kv::admin::{BucketAdmin, Precondition};
 use quorate::kv::cache::{CacheKv, CacheOutcome, CacheRead, Lease, LeaseUpdate, OnMiss};
 use quorate::kv::{BucketDefaults, KeyPage, ListOptions, ReadAnswer, WriteAnswer};
-use quorate::{
-    Bucket, BucketHandle, Bytes, Error, ErrorCode, Kv, NearCache, Node, ObjectId, ReadOptions, Value, WriteOptions,
-};
+use quorate::options::{ReadOptions, WriteOptions};
+use quorate::platform::env::{BoxFuture, Env};
+use quorate::{Bucket, BucketHandle, Bytes, Error, ErrorCode, Kv, NearCache, Node, ObjectId, Value};
 use serde_json::json;
 use tokio::sync::oneshot;
 

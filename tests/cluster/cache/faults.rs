@@ -4,7 +4,8 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use quorate::{ErrorCode, Kv, Level, WriteOptions};
+use quorate::options::WriteOptions;
+use quorate::{ErrorCode, Kv, Level};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -122,7 +123,7 @@ async fn rolling_restart_under_load_serves_nothing_beyond_the_bound() {
                 {
                     acknowledged.push((round, Instant::now()));
                 }
-                let (began, options) = (Instant::now(), quorate::ReadOptions { timeout: brief, ..reading() });
+                let (began, options) = (Instant::now(), quorate::options::ReadOptions { timeout: brief, ..reading() });
                 let found = clients[round % 3].get(id.clone(), options).await.ok();
                 if let Some(value) = found.and_then(|mut answer| answer.siblings.pop()?.value) {
                     let value: usize = super::text(value).parse().unwrap();

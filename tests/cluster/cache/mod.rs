@@ -17,7 +17,8 @@ use std::time::Duration;
 
 use quorate::kv::admin::{BucketAdmin, Precondition};
 use quorate::kv::cache::CacheOutcome;
-use quorate::{Bucket, Error, Key, Kv, Node, ObjectId, ReadOptions, Value, WriteOptions};
+use quorate::options::{ReadOptions, WriteOptions};
+use quorate::{Bucket, Error, Key, Kv, Node, ObjectId, Value};
 
 use crate::support::embedded::cluster_with;
 

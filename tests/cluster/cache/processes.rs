@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use quorate::Kv;
 use quorate::kv::cache::CacheOutcome::{Hit, Stale};
-use quorate::{Kv, ReadOptions};
+use quorate::options::ReadOptions;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
 

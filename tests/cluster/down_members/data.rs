@@ -7,8 +7,8 @@ use std::time::Duration;
 use quorate::client::Client;
 use quorate::kv::admin::WorkerCommand;
 use quorate::kv::{Kv, ReadOptions, WriteOptions};
-use quorate::quorum::Level;
-use quorate::ring::Grid;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::ring::Grid;
 use serde_json::Value;
 
 use super::cluster::{owned_by, require};

@@ -1,7 +1,7 @@
 //! A join that fails, or could not succeed, costs no partition its quorum.
 
 use quorate::kv::Kv;
-use quorate::quorum::Level;
+use quorate::protocol::quorum::Level;
 
 use super::cluster::{metric, owned_by, require, throttle};
 use super::data::{Probe, assert_stored, ballast};

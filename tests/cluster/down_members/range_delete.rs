@@ -2,7 +2,7 @@
 
 use quorate::kv::admin::{FaultKind, FaultRequest, WorkerCommand};
 use quorate::kv::{Kv, WriteOptions};
-use quorate::quorum::Level;
+use quorate::protocol::quorum::Level;
 
 use super::data::{MissedWrites, control_anti_entropy, copies};
 use crate::linearizable::TIMEOUT;

@@ -1,8 +1,8 @@
 //! Buckets with their own replica counts beside a member that is down or has lost its disk.
 
 use quorate::kv::admin::Precondition;
-use quorate::quorum::Level;
-use quorate::types::Bucket;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::Bucket;
 use serde_json::json;
 
 use super::cluster::require;

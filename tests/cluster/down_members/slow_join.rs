@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate::kv::Kv;
 use quorate::kv::admin::Precondition;
-use quorate::quorum::Level;
+use quorate::protocol::quorum::Level;
 use serde_json::json;
 
 use super::cluster::{owned_by, throttle};

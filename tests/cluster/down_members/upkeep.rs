@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use quorate::kv::admin::Precondition;
-use quorate::quorum::Level;
-use quorate::types::Bucket;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::Bucket;
 use serde_json::json;
 
 use super::cluster::{owned_by, require};

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use quorate::dynamo::replica::Reserve;
 use quorate::kv::admin::NodeView;
-use quorate::replica::Reserve;
 use quorate::{Error, Level, Node};
 use serde_json::json;
 

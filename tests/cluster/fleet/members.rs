@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::{BoxFuture, Env};
 use quorate::kv::admin::NodeView;
 use quorate::options::NodeOptions;
-use quorate::transport::tcp::{Listener, Net, Stream, TcpConfig, TcpTransport, TokioNet};
+use quorate::platform::env::{BoxFuture, Env};
+use quorate::platform::transport::tcp::{Listener, Net, Stream, TcpConfig, TcpTransport, TokioNet};
 use quorate::{BucketHandle, Builder, Level, Node};
 use serde_json::json;
 

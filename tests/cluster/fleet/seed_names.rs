@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use quorate::cluster::JoinState;
+use quorate::dynamo::cluster::JoinState;
 use quorate::{Builder, Level, Node};
 
 use super::members::{Dns, assert_orders_are_readable, wait_until_ready, wait_until_settled, write_orders};

@@ -37,8 +37,8 @@ async fn scrub_checks_records_and_leaves_on_a_reader_thread() {
     let running = Running::with_keys(KEYS).await;
     running.scrub().await;
     // Writes during a scrub make it recompute their leaves.
-    let leaves = running.node.replica().leaves(PARTITION).await.unwrap();
-    assert_eq!(running.node.replica().recompute(PARTITION, leaves.into_keys().collect()).await, Ok(0));
+    let leaves = running.node.replica().upkeep().leaves(PARTITION).await.unwrap();
+    assert_eq!(running.node.replica().upkeep().recompute(PARTITION, leaves.into_keys().collect()).await, Ok(0));
     let counts = running.store.take_counts();
     assert!(counts.reads >= 3 * KEYS && counts.blocking_reads == 0, "{counts:?}");
     running.stop().await;

@@ -13,7 +13,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 
-use quorate::env::Entropy;
+use quorate::platform::env::Entropy;
 use rustix::io::Errno;
 
 const SECTOR_BYTES: u64 = 512;

@@ -6,7 +6,7 @@ use quorate::Bytes;
 use quorate::indexes::{IndexKv, IndexQuery, IndexSpec};
 use quorate::kv::{Error, ErrorCode, Kv, ListOptions, ListRange};
 
-use quorate::storage::Maintenance as _;
+use quorate::platform::storage::Maintenance as _;
 
 use super::*;
 
@@ -87,7 +87,7 @@ async fn entries_leave_with_their_records() {
     running.remove_due_keys(199).await;
     assert_eq!(running.entries().len(), 199, "after expiry and GC");
 
-    running.node.replica().forget(PARTITION, Arc::new(|_| true)).await.unwrap();
+    running.node.replica().upkeep().forget(PARTITION, Arc::new(|_| true)).await.unwrap();
     assert_eq!(running.entries().len(), 0, "after a range deletion");
 
     running.fill("large", 300..400, document(1, 0)).await;
@@ -124,7 +124,7 @@ async fn scrub_and_rollback_restore_lost_entries() {
     assert_eq!(running.metric("quorate_index_scrub_corrections_total"), Some(2.0));
 
     running.store.commit(loss, Durability::Os).unwrap();
-    running.node.replica().roll_back().await.unwrap();
+    running.node.replica().recovery().roll_back().await.unwrap();
     until("the index is rebuilt", async || running.entries() == expected).await;
     running.finish().await;
 }
@@ -222,7 +222,7 @@ async fn large_arrays_are_indexed_and_removed_in_short_commits() {
     let joiner = Machine::joining(&source).start().await;
     check(&joiner, "the join ends", ARRAYS).await;
     source.stop().await;
-    joiner.node.replica().forget(PARTITION, Arc::new(|_| true)).await.unwrap();
+    joiner.node.replica().upkeep().forget(PARTITION, Arc::new(|_| true)).await.unwrap();
     check(&joiner, "the deletion ends", 0).await;
     joiner.finish().await;
 }

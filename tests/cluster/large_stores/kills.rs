@@ -84,7 +84,7 @@ async fn transfer_and_resync_resume() {
 
     // Ten pages, of which the joiner merges nine before it is killed.
     joiner.steer("mending", WorkerCommand::Pause);
-    joiner.node.replica().flag_rollback(PARTITION).await.unwrap();
+    joiner.node.replica().gc().flag_rollback(PARTITION).await.unwrap();
     source.fill("later", 0..1000, value(10_000)).await;
     joiner.store.steps_left.store(9, SeqCst);
     joiner.steer("mending", WorkerCommand::Resume);

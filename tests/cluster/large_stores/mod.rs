@@ -20,13 +20,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use quorate::causality::{self, MergeRules, Object, Payload, Supersedes, Write, encode_object};
+use quorate::dynamo::replica::{self, MergeCause, MergeRequest, Place};
 use quorate::kv::admin::*;
 use quorate::node::{Config, Node};
-use quorate::replica::{self, MergeCause, MergeRequest, Place};
-use quorate::ring::Grid;
-use quorate::storage::{Batch, Durability, Keyspace, Storage};
-use quorate::types::{ActorId, Bucket, Key, ObjectId, PartitionId, Stamp, Wall};
+use quorate::platform::storage::{Batch, Durability, Keyspace, Storage};
+use quorate::protocol::causality::{self, MergeRules, Object, Payload, Supersedes, Write, encode_object};
+use quorate::protocol::ring::Grid;
+use quorate::protocol::types::{ActorId, Bucket, Key, ObjectId, PartitionId, Stamp, Wall};
 use tempfile::TempDir;
 
 use self::store::Store;
@@ -50,7 +50,7 @@ fn value(bytes: usize) -> Payload {
 
 /// Returns a value that cannot be compressed.
 fn random_value(bytes: usize) -> Payload {
-    let entropy = quorate::env::Entropy::seeded(bytes as u64);
+    let entropy = quorate::platform::env::Entropy::seeded(bytes as u64);
     let value: Vec<u8> = std::iter::repeat_with(|| entropy.u64().to_le_bytes()).flatten().take(bytes).collect();
     Payload { value: Some(value.into()), ..Payload::default() }
 }
@@ -92,7 +92,7 @@ fn merge_request(node: &Node, name: &str, key: u64, version: u64, payload: Paylo
         class: layout.class_of(settings),
         flush: false,
         cause: MergeCause::Repair,
-        epoch: node.replica().epoch(PARTITION),
+        epoch: node.replica().gc().epoch(PARTITION),
     }
 }
 
@@ -123,7 +123,7 @@ impl Machine {
     }
 
     fn store_path(&self) -> std::path::PathBuf {
-        self.directory.path().join(quorate::storage::rocks::DIRECTORY)
+        self.directory.path().join(quorate::platform::storage::rocks::DIRECTORY)
     }
 
     async fn start_with(self, prepare: impl FnOnce(&Store)) -> Running {
@@ -236,10 +236,13 @@ impl Running {
         let class = layout.class_of(layout.settings(&bucket(name)));
         assert_ne!(class, 0);
         let wanted = Arc::new([(bucket(name), class)].into());
-        let wrong = || self.node.replica().misclassified_buckets(PARTITION, Arc::clone(&wanted));
+        let wrong = async || self.node.replica().upkeep().misclassified_buckets(PARTITION, Arc::clone(&wanted)).await;
         until("the bucket is in its new Merkle tree", async || wrong().await.unwrap().is_empty()).await;
         let has_moved = |leaves: replica::Leaves| leaves.keys().all(|leaf| leaf[4..6] == class.to_be_bytes());
-        until("all leaves have moved", async || has_moved(self.node.replica().leaves(PARTITION).await.unwrap())).await;
+        until("all leaves have moved", async || {
+            has_moved(self.node.replica().upkeep().leaves(PARTITION).await.unwrap())
+        })
+        .await;
     }
 
     /// Runs a scrub, which must find nothing.

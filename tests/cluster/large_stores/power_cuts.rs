@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use quorate::indexes::{IndexKv as _, IndexSpec};
-use quorate::storage::{Maintenance as _, Urgency};
+use quorate::platform::storage::{Maintenance as _, Urgency};
 
 use super::disk::{Cut, Disk, Loss};
 use super::ingestion::{self, KEY_IN_RUN, VALUES};
@@ -67,8 +67,9 @@ struct Acknowledged {
 /// Writes, builds an index and purges, with flushes of the memtables in between. Reports each step, and ends at an error.
 async fn work(running: &Running, report: impl Fn(Acknowledged)) -> Option<()> {
     let node = &running.node;
+    let replica = node.replica();
     let write = async |name, keys: Range<u64>, payload: Payload| {
-        let requests = keys.map(|key| node.replica().merge(merge_request(node, name, key, 0, payload.clone())));
+        let requests = keys.map(|key| replica.merge(merge_request(node, name, key, 0, payload.clone())));
         futures_util::future::try_join_all(requests).await.ok()
     };
     let mut done = Acknowledged::default();
@@ -241,7 +242,7 @@ async fn ingestion_beside_writes_survives_power_cuts() {
     until("the joiner has all keys", async || joiner.keys() == VALUES).await;
     let cuts = disk.cuts();
     assert_eq!(joiner.store.take_counts().ingested_files, 2);
-    let checkpoint = quorate::cluster::resume_key(PARTITION, source.node.replica().identity().store());
+    let checkpoint = quorate::dynamo::cluster::resume_key(PARTITION, source.node.replica().identity().store());
     let transferred = source.audit().records;
     source.stop().await;
     let machine = joiner.stop().await;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use bytes::Bytes;
-use quorate::env::Entropy;
+use quorate::platform::env::Entropy;
 
 use super::*;
 
@@ -39,12 +39,12 @@ async fn leaves_and_census_stay_exact_beside_writes() {
     beside_writes(&running, 2000, change_n).await;
 
     // A wrong leaf has the partition counted again.
-    let leaf = running.node.replica().leaves(PARTITION).await.unwrap().into_keys().next().unwrap();
+    let leaf = running.node.replica().upkeep().leaves(PARTITION).await.unwrap().into_keys().next().unwrap();
     let mut batch = Batch::new();
     batch.add(Keyspace::Merkle, leaf.clone(), 1);
     running.store.commit(batch, Durability::Os).unwrap();
     let recount = async || {
-        assert_eq!(running.node.replica().recompute(PARTITION, [leaf].into()).await, Ok(1));
+        assert_eq!(running.node.replica().upkeep().recompute(PARTITION, [leaf].into()).await, Ok(1));
         until("the keys are counted", async || running.is_counted()).await;
     };
     beside_writes(&running, 3000, recount).await;
@@ -57,7 +57,7 @@ async fn range_deletion_spares_a_key_that_is_written_during_its_scan() {
     let running = Running::with_keys(500).await;
     running.fill("large", 501..1000, value(10)).await;
     let replica = running.node.replica();
-    let compared = replica.digests(PARTITION, Bytes::new(), Bytes::new(), 1000).await.unwrap().entries;
+    let compared = replica.upkeep().digests(PARTITION, Bytes::new(), Bytes::new(), 1000).await.unwrap().entries;
     let node = running.node.clone();
     let runtime = tokio::runtime::Handle::current();
     let scans = AtomicU64::new(0);
@@ -67,8 +67,9 @@ async fn range_deletion_spares_a_key_that_is_written_during_its_scan() {
             [200, 500].into_iter().for_each(|key| runtime.block_on(merge(&node, "large", key, 1, value(1))));
         }
     }));
-    assert_eq!(replica.delete_if_unchanged(PARTITION, compared, Arc::new(|_| false)).await, Ok(998));
+    assert_eq!(replica.upkeep().delete_if_unchanged(PARTITION, compared, Arc::new(|_| false)).await, Ok(998));
     *running.store.during_scans.lock().unwrap() = None;
     assert_eq!(running.keys(), 2);
+    drop(replica);
     running.finish().await;
 }

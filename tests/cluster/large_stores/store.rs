@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
-use quorate::storage::rocks::{RocksOptions, RocksStorage};
-use quorate::storage::{
+use quorate::platform::storage::rocks::{RocksOptions, RocksStorage};
+use quorate::platform::storage::{
     Batch, Change, Committed, CompactionPlan, CompactionStep, Durability, Entry, Keyspace, Maintenance, Storage,
     StorageError, TableFile, Urgency, Usage,
 };
@@ -199,6 +199,22 @@ impl Maintenance for Store {
 
     fn plan_for_scans(&self) -> Option<CompactionPlan> {
         self.rocks.plan_for_scans()
+    }
+
+    fn is_compaction_behind(&self) -> bool {
+        self.rocks.is_compaction_behind()
+    }
+
+    fn enable_zstd(&self) -> Result<(), StorageError> {
+        self.rocks.enable_zstd()
+    }
+
+    fn wait_for_space(&self, waiters: Option<Arc<std::sync::atomic::AtomicUsize>>) {
+        self.rocks.wait_for_space(waiters);
+    }
+
+    fn recovers_by_reopening(&self) -> bool {
+        self.rocks.recovers_by_reopening()
     }
 
     fn can_ingest(&self) -> bool {

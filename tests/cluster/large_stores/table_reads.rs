@@ -1,8 +1,8 @@
 //! The bytes that RocksDB reads from table files.
 
 use bytes::Bytes;
-use quorate::storage::rocks::{RocksOptions, RocksStorage};
-use quorate::storage::{Maintenance, Urgency};
+use quorate::platform::storage::rocks::{RocksOptions, RocksStorage};
+use quorate::platform::storage::{Maintenance, Urgency};
 
 use super::*;
 

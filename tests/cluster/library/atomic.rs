@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::{
-    BucketHandle, Condition, Error, ErrorCode, ErrorReason, HandleError, Kv, Level, ListOptions, MockKv, NearCache,
-    Outcome, ReadOptions, Session, WriteRequest,
-};
+use quorate::errors::ErrorReason;
+use quorate::listing::ListOptions;
+use quorate::options::{ReadOptions, WriteRequest};
+use quorate::{BucketHandle, Condition, Error, ErrorCode, HandleError, Kv, Level, MockKv, NearCache, Outcome, Session};
 use serde_json::json;
 
 use super::handle::{TIMEOUT, id};

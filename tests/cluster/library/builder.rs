@@ -1,7 +1,8 @@
 //! Builder methods for listeners and configuration files.
 
-use quorate::env::Env;
-use quorate::{Client, ClientConfig, ErrorCode, Node};
+use quorate::options::ClientConfig;
+use quorate::platform::env::Env;
+use quorate::{Client, ErrorCode, Node};
 
 use crate::support::cpu;
 use crate::support::ports::free_addresses;

@@ -3,10 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{
-    Bucket, BucketHandle, Bytes, ErrorCode, HandleError, Key, Kv, Level, Lifetime, MockKv, NearCache, ObjectId,
-    WriteOptions, WriteRequest,
-};
+use quorate::options::{Lifetime, WriteOptions, WriteRequest};
+use quorate::{Bucket, BucketHandle, Bytes, ErrorCode, HandleError, Key, Kv, Level, MockKv, NearCache, ObjectId};
 use serde_json::json;
 
 use crate::support::cpu;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::{
-    BucketHandle, ErrorCode, ErrorReason, HandleError, Kv, Level, ListOptions, MockKv, NearCache, Session, Update,
-    WriteOptions, WriteRequest,
-};
+use quorate::errors::ErrorReason;
+use quorate::listing::ListOptions;
+use quorate::options::{WriteOptions, WriteRequest};
+use quorate::{BucketHandle, ErrorCode, HandleError, Kv, Level, MockKv, NearCache, Session, Update};
 use serde_json::{Value, json};
 
 use super::handle::{TIMEOUT, id};

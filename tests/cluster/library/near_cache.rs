@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::{BoxFuture, Clock};
 use quorate::kv::mock::{MockRules, write_timeout};
-use quorate::types::{Mono, Wall};
+use quorate::listing::{KeyPage, ListOptions};
+use quorate::options::{ReadOptions, WriteOptions};
+use quorate::platform::env::{BoxFuture, Clock};
+use quorate::protocol::types::{Mono, Wall};
 use quorate::{
-    Bucket, BucketHandle, Bytes, Error, KeyPage, Kv, Level, ListOptions, MockKv, NearCache, ObjectId, ReadAnswer,
-    ReadOptions, Value, WriteAnswer, WriteOptions,
+    Bucket, BucketHandle, Bytes, Error, Kv, Level, MockKv, NearCache, ObjectId, ReadAnswer, Value, WriteAnswer,
 };
 use tokio::time::{Instant, sleep, timeout};
 

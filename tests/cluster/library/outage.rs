@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::kv::cache::{CacheKv, OnMiss};
-use quorate::{BucketHandle, Bytes, Error, ErrorCode, HandleError, MockKv, NearCache, ReadOptions};
+use quorate::options::ReadOptions;
+use quorate::{BucketHandle, Bytes, Error, ErrorCode, HandleError, MockKv, NearCache};
 use serde_json::json;
 
 use super::handle::{TIMEOUT, id};

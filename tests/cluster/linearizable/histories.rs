@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use quorate::client::Client;
 use quorate::kv::{Condition, Error, ErrorCode, Kv, Outcome, ReadOptions, Version, WriteOptions, WriteRequest};
-use quorate::types::ObjectId;
+use quorate::protocol::types::ObjectId;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde::Serialize;
@@ -181,7 +181,7 @@ async fn send(node: &Client, id: ObjectId, request: Request, version: Option<Ver
 /// Performs a request with plain reads and writes. An ordinary bucket has no versions, so only values are recorded.
 async fn emulate(node: &Client, id: ObjectId, request: Request) -> Result<Response, Error> {
     let plain = async |request| send(node, id.clone(), request, None).await.map(|response| response.value);
-    let current = async || plain(Request::Read).await.map_err(|error| Error { outcome: Outcome::NotApplied, ..error });
+    let current = async || plain(Request::Read).await.map_err(|error| Error::refused(error.code, error.detail));
     let value = match request {
         Request::CompareAndSet { expected, .. } if current().await? != expected => {
             return Ok(Response { rejected: true, ..Response::default() });

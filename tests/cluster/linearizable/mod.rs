@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate::kv::admin::Precondition;
 use quorate::kv::{ReadAnswer, ReadOptions, WriteAnswer, WriteOptions};
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 
 use crate::support::server::{Server, pause, start_all};
 

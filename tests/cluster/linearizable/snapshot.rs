@@ -2,7 +2,7 @@
 
 use quorate::kv::admin::SnapshotRequest;
 use quorate::kv::{Condition, ErrorCode, Kv, WriteOptions, WriteRequest};
-use quorate::types::Bucket;
+use quorate::protocol::types::Bucket;
 
 use super::{
     BUCKET, NAMES, TIMEOUT, id, number, read_options, start_cluster, sum, wait_for_layout, wait_until, write_options,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate::kv::Kv;
 use quorate::kv::admin::Status;
 use quorate::kv::admin::layouts::LayoutView;
-use quorate::quorum::Level;
+use quorate::protocol::quorum::Level;
 use serde_json::Value;
 
 use crate::support::data::{for_each_concurrent, id, write};

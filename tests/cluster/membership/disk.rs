@@ -5,9 +5,9 @@ use std::fmt;
 use std::ops::Bound::Unbounded;
 
 use bytes::Bytes;
-use quorate::replica::name_of;
-use quorate::storage::rocks::{RocksOptions, RocksStorage};
-use quorate::storage::{Keyspace, Storage};
+use quorate::dynamo::replica::name_of;
+use quorate::platform::storage::rocks::{RocksOptions, RocksStorage};
+use quorate::platform::storage::{Keyspace, Storage};
 
 use crate::support::server::Server;
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate::client::Client;
 use quorate::kv::{Error, ErrorCode, Kv, ReadAnswer, ReadOptions, WriteOptions};
-use quorate::quorum::Level;
+use quorate::protocol::quorum::Level;
 use tokio::task::JoinHandle;
 
 use crate::support::data::{for_each_concurrent, id, read, value};

@@ -12,8 +12,8 @@ use load::Load;
 use quorate::kv::admin::Status;
 use quorate::kv::admin::layouts::LayoutView;
 use quorate::kv::{ErrorCode, Kv, Outcome};
-use quorate::quorum::Level;
-use quorate::ring::Grid;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::ring::Grid;
 
 use crate::support::cpu;
 use crate::support::data::{for_each_concurrent, id, value, write};

@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quorate::kv::{Kv, WriteOptions};
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 
 use crate::support::cpu;
 use crate::support::server::{Server, pause, start_all};

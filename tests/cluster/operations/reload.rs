@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate::kv::{Kv, ReadOptions, WriteOptions};
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 use serde_json::Value;
 
 use super::{log_entries, until};

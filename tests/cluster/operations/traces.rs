@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate::kv::{Kv, ListOptions, ReadOptions, WriteOptions};
-use quorate::quorum::Level;
-use quorate::types::{Bucket, Key, ObjectId, Trace, TraceId};
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId, Trace, TraceId};
 use serde_json::Value;
 
 use super::{log_entries, until};

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate::env::Env;
+use quorate::dynamo::replica::Identity;
 use quorate::kv::Kv;
 use quorate::kv::admin::{FaultKind, FaultRequest};
-use quorate::quorum::Level;
-use quorate::replica::Identity;
-use quorate::storage::rocks::{RocksOptions, RocksStorage};
-use quorate::types::StoreId;
+use quorate::platform::env::Env;
+use quorate::platform::storage::rocks::{RocksOptions, RocksStorage};
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::StoreId;
 
 use super::assert_members_include;
 use crate::down_members::cluster::throttle;

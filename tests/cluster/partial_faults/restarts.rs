@@ -2,7 +2,7 @@
 
 use quorate::kv::Kv;
 use quorate::kv::admin::Precondition;
-use quorate::quorum::Level;
+use quorate::protocol::quorum::Level;
 use serde_json::json;
 
 use super::assert_members_include;

@@ -3,8 +3,8 @@
 use std::cell::Cell;
 
 use futures_util::future::join_all;
-use quorate::WriteOptions;
 use quorate::kv::batch::{BatchResult, Operation};
+use quorate::options::WriteOptions;
 use serde_json::json;
 
 use super::App;

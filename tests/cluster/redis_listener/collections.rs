@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use quorate::listing::ListOptions;
+use quorate::options::{ReadOptions, WriteOptions};
 use quorate::transactions::TransactionRequest;
-use quorate::{Bucket, ErrorCode, Key, Kv, Level, NearCache, Node, ObjectId, ReadOptions, Session, WriteOptions};
+use quorate::{Bucket, ErrorCode, Key, Kv, Level, NearCache, Node, ObjectId, Session};
 use serde_json::json;
 
 use super::{Connection, cluster, configure, connect};

@@ -1,8 +1,8 @@
 //! Databases whose buckets hold counters, sets or maps.
 
 use futures_util::future::join_all;
-use quorate::options::Update;
-use quorate::{Bucket, Key, Kv, Node, ObjectId, ReadOptions};
+use quorate::options::{ReadOptions, Update};
+use quorate::{Bucket, Key, Kv, Node, ObjectId};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

@@ -156,7 +156,7 @@ async fn setting_that_is_explicitly_false_runs_transactions_in_parts() {
     let _cpu = cpu::shared().await;
     let mut settings = quorate::cli::config::Settings::default();
     settings.apply_file("[node.redis]\nrefuse_cross_key = false", "quorate.toml").unwrap();
-    let nodes = cluster(1, |options| options.redis = settings.options().redis.clone()).await;
+    let nodes = cluster(1, |options| options.redis = settings.options.redis.clone()).await;
     let mut client = connect(&nodes[0]).await;
     assert_eq!(exec_oversized(&mut client).await.matches("OK").count(), 17);
     client.expect(&[MULTI, ("INCR a", "QUEUED"), ("DBSIZE", "QUEUED"), ("EXEC", "[1, 18]")]).await;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
-use quorate::env::Entropy;
-use quorate::storage::memory::MemoryStorage;
-use quorate::storage::{Batch, Committed, Durability, Entry, Keyspace, Storage, StorageError};
+use quorate::platform::env::Entropy;
+use quorate::platform::storage::memory::MemoryStorage;
+use quorate::platform::storage::{Batch, Committed, Durability, Entry, Keyspace, Storage, StorageError};
 use serde_json::{Value, json};
 
 use super::*;

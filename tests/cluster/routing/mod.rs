@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use quorate::kv::admin::NodeView;
 use quorate::node::Builder;
-use quorate::{Bucket, Client, Key, Kv, Node, ObjectId, ReadOptions, WriteOptions};
+use quorate::options::{ReadOptions, WriteOptions};
+use quorate::{Bucket, Client, Key, Kv, Node, ObjectId};
 
 use crate::support::embedded::{config, wait_until_all_up};
 use crate::support::ports::free_addresses;

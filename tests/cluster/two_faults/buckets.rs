@@ -1,7 +1,8 @@
 //! Bucket changes that a member misses, because it is starting or cut off.
 
 use quorate::kv::admin::{BucketView, FaultKind, Precondition, PurgeOptions};
-use quorate::{Bucket, Error, ErrorCode, Level, Lifetime, WriteRequest};
+use quorate::options::{Lifetime, WriteRequest};
+use quorate::{Bucket, Error, ErrorCode, Level};
 use serde_json::{Value, json};
 
 use super::{KEYS, cut_off, set_link, submit};

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use quorate::kv::Condition;
 use quorate::kv::admin::{FaultKind, Status};
-use quorate::{ErrorCode, Level, Lifetime, WriteRequest};
+use quorate::options::{Lifetime, WriteRequest};
+use quorate::{ErrorCode, Level};
 use serde_json::json;
 
 use super::{KEYS, TEN_MINUTES, cut_off, submit};

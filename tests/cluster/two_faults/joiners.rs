@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use quorate::kv::admin::{FaultKind, Status};
-use quorate::{ErrorCode, Level, Lifetime, WriteRequest};
+use quorate::options::{Lifetime, WriteRequest};
+use quorate::{ErrorCode, Level};
 use serde_json::json;
 
 use super::submit;

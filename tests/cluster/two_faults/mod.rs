@@ -10,7 +10,8 @@ mod seeds;
 use std::time::Duration;
 
 use quorate::kv::admin::{FaultKind, FaultRequest};
-use quorate::{Error, Kv as _, Level, Lifetime, WriteAnswer, WriteOptions, WriteRequest};
+use quorate::options::{Lifetime, WriteOptions, WriteRequest};
+use quorate::{Error, Kv as _, Level, WriteAnswer};
 
 use crate::linearizable::TIMEOUT;
 use crate::support::server::Server;

@@ -2,7 +2,7 @@
 
 use quorate::kv::admin::{TombstonesView, WorkerCommand};
 use quorate::kv::{Kv, WriteOptions};
-use quorate::quorum::Level;
+use quorate::protocol::quorum::Level;
 
 use super::{cluster, delete, id, put, until};
 use crate::linearizable::TIMEOUT;

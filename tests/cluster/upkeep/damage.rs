@@ -7,9 +7,9 @@ use std::path::Path;
 use std::process::Output;
 
 use quorate::kv::Kv;
-use quorate::quorum::Level;
-use quorate::ring::Grid;
-use quorate::storage::rocks::{RocksOptions, RocksStorage};
+use quorate::platform::storage::rocks::{RocksOptions, RocksStorage};
+use quorate::protocol::quorum::Level;
+use quorate::protocol::ring::Grid;
 
 use super::{admin, cluster, count, files, has_warning, id, put, until, value};
 use crate::support::cpu;
@@ -64,7 +64,7 @@ pub(super) fn salvage_and_check(server: &Server) -> String {
     assert!(output.status.success(), "{}", stderr(&output));
     assert_eq!(checksums(&server.directory.join("store.damaged-1")), before);
     let store = RocksStorage::open(&server.directory, &RocksOptions::default()).unwrap();
-    assert_eq!(quorate::replica::audit(&store, Grid::new(64).unwrap()).unwrap().wrong, [""; 0]);
+    assert_eq!(quorate::dynamo::replica::audit(&store, Grid::new(64).unwrap()).unwrap().wrong, [""; 0]);
     stderr(&output)
 }
 

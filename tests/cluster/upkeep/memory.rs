@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate::kv::admin::DiskFault;
 use quorate::kv::{ErrorCode, Kv, WriteOptions};
-use quorate::quorum::Level;
+use quorate::protocol::quorum::Level;
 use socket2::{Domain, Socket, Type};
 
 use super::{cluster, id, until};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use quorate::kv::admin::LARGEST_OBJECT;
 use quorate::kv::{Kv, WriteOptions};
-use quorate::quorum::Level;
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 
 use super::{fault, metric, named_cluster, try_metric};
 use crate::linearizable::{configure_bucket, wait_until};

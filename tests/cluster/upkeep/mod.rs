@@ -15,11 +15,11 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use quorate::env::Entropy;
 use quorate::kv::Kv;
 use quorate::kv::admin::Status;
-use quorate::quorum::Level;
-use quorate::types::ObjectId;
+use quorate::platform::env::Entropy;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::ObjectId;
 
 use crate::support::data::{self, read, write};
 use crate::support::process::{quorate, stderr};

@@ -1,7 +1,7 @@
 //! The work that anti-entropy does in a large partition.
 
 use quorate::kv::{Kv, WriteOptions};
-use quorate::quorum::Level;
+use quorate::protocol::quorum::Level;
 
 use super::{cluster, id, metric};
 use crate::linearizable::{TIMEOUT, wait_until};

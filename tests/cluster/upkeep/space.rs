@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate::kv::Kv;
 use quorate::kv::admin::WorkerCommand;
-use quorate::quorum::Level;
+use quorate::protocol::quorum::Level;
 
 use super::{admin, cluster, count, delete, files, has_warning, id, put, until, value};
 use crate::support::cpu;
@@ -136,7 +136,7 @@ async fn compact_command_frees_overwritten_values() {
     let client = server.client();
     for key in 0..KEYS {
         let read = client.get(id(key), read(Level::One)).await.unwrap();
-        let replace = quorate::WriteOptions { context: Some(read.context), ..write(Level::One) };
+        let replace = quorate::options::WriteOptions { context: Some(read.context), ..write(Level::One) };
         client.put(id(key), value(key, SIZE / 2).into(), replace).await.unwrap();
     }
     let output = admin(server, &["compact", "-o", "json"]);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::kv::admin::WorkerCommand;
 use quorate::kv::{ErrorCode, Kv, ListOptions};
-use quorate::quorum::Level;
+use quorate::protocol::quorum::Level;
 
 use super::{cluster, delete, id, metric, put, until};
 use crate::support::server::{Server, start_all};

@@ -154,7 +154,7 @@ async fn locks_are_renewed_and_values_are_replaced_by_no_larger_ones() {
         let headers = [("if-match", version.to_str().unwrap())];
         assert_eq!(cluster.send(0, &headers, "PUT /v1/kv/locks/a", vec![b'x'; bytes]).await.status, status);
     }
-    for (bytes, refusal) in [(91, Some(quorate::ErrorReason::BucketFull)), (90, None)] {
+    for (bytes, refusal) in [(91, Some(quorate::errors::ErrorReason::BucketFull)), (90, None)] {
         let mut request = TransactionRequest::new(Bucket::new("locks").unwrap()).delete(Key::new("a").unwrap());
         request.timeout = Duration::from_secs(20);
         let moved = client.transact(request.put(Key::new("b").unwrap(), vec![b'x'; bytes])).await;

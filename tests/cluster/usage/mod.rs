@@ -14,7 +14,7 @@ use axum::Router;
 use axum::extract::State;
 use http::{HeaderMap, Method};
 use quorate::client::{Client, ClientConfig};
-use quorate::env::Env;
+use quorate::platform::env::Env;
 use serde_json::Value;
 use tokio::sync::mpsc;
 

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::kv::batch::{BatchResult, Operation};
-use quorate::{Bucket, BucketHandle, Key, ObjectId, WriteOptions};
+use quorate::options::WriteOptions;
+use quorate::{Bucket, BucketHandle, Key, ObjectId};
 use serde_json::json;
 
 use super::{Cluster, until};

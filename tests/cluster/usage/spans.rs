@@ -11,7 +11,7 @@ use opentelemetry_proto::tonic::common::v1::any_value::Value::StringValue;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use prost::Message as _;
 use quorate::kv::{Kv as _, WriteOptions};
-use quorate::quorum::Level;
+use quorate::protocol::quorum::Level;
 use serde_json::json;
 use tracing_subscriber::fmt::format::FmtSpan;
 

@@ -1,8 +1,10 @@
 //! Fuzz corpora for stored records and context tokens.
 
 use bytes::Bytes;
-use quorate::causality::{MergeRules, Object, Payload, Supersedes, TokenKeys, TokenKind, Write, encode_object, write};
-use quorate::types::{ActorId, Bucket, Key, ObjectId, Stamp};
+use quorate::protocol::causality::{
+    MergeRules, Object, Payload, Supersedes, TokenKeys, TokenKind, Write, encode_object, write,
+};
+use quorate::protocol::types::{ActorId, Bucket, Key, ObjectId, Stamp};
 
 #[path = "../../../fuzz/entry/stored.rs"]
 #[allow(unreachable_pub)]

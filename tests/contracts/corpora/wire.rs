@@ -2,22 +2,24 @@
 
 use bytes::Bytes;
 use prost::Message;
-use quorate::membership::{GossipView, Name, ProcessRun};
-use quorate::transport::frame::FrameKind;
-use quorate::transport::handshake::{Handshake, HandshakeStep, Role, Secrets, encode_hello};
-use quorate::transport::messages::buckets::{BucketEntry, BucketTable};
-use quorate::transport::messages::gossip::{Gossip, GossipReply};
-use quorate::transport::messages::layouts::{
+use quorate::platform::transport::frame::FrameKind;
+use quorate::platform::transport::handshake::{Greeting, Handshake, HandshakeStep, Role, Secrets, encode_hello};
+use quorate::platform::transport::messages::buckets::{BucketEntry, BucketTable};
+use quorate::platform::transport::messages::gossip::{Gossip, GossipReply};
+use quorate::platform::transport::messages::layouts::{
     AbortProposalsRequest, Ballot, Digests, Layouts, LayoutsReply, ListDigests, PaxosReplyBody, Promised,
     WireKeyDigest, WirePaxosReply, WirePaxosRequest, WireTracker,
 };
-use quorate::transport::messages::lists::{List, ListKeysReply, ListedKey, UnlistedPartition, WirePartitionEpochs};
-use quorate::transport::messages::{
+use quorate::platform::transport::messages::lists::{
+    List, ListKeysReply, ListedKey, UnlistedPartition, WirePartitionEpochs,
+};
+use quorate::platform::transport::messages::{
     self, BarrierReply, BarrierRequest, CopyStatus, Fetch, ForwardedRead, ForwardedWrite, Heartbeat, Page, PageEntry,
     Probe, ProbeReply, Read, ReadReply, RefusalCode, Reply, ReplyBody, Request, RequestBody, Target, Write, WriteAck,
     WriteBatchReply, WriteOutcome, Writes,
 };
-use quorate::types::{Mono, NodeId};
+use quorate::protocol::membership::{GossipView, Name, ProcessRun};
+use quorate::protocol::types::{Mono, NodeId};
 
 #[path = "../../../fuzz/entry/wire.rs"]
 #[allow(unreachable_pub)]
@@ -213,7 +215,14 @@ fn replies() -> Vec<(&'static str, Reply)> {
 /// Returns both directions of a successful handshake, using a secret that the fuzz targets do not have.
 fn conversation() -> (Vec<u8>, Vec<u8>) {
     let side = |role, n, nonce| {
-        Handshake::new(role, entry::hello(n).into(), Secrets::new(&[b"corpus"]).into(), [nonce; 32]).unwrap()
+        Handshake::new(
+            role,
+            entry::hello(n).into(),
+            Secrets::new(&[b"corpus"]).into(),
+            [nonce; 32],
+            &Greeting::default(),
+        )
+        .unwrap()
     };
     let (mut dialler, mut listener) = (side(Role::Dialler, 2, 2), side(Role::Listener, 3, 3));
     let mut outbound = entry::framed(FrameKind::Hello, false, 0, &dialler.hello());
@@ -254,9 +263,9 @@ fn write_corpora() {
     let (outbound, inbound) = conversation();
     save("handshake", "dialler", &outbound);
     save("handshake", "listener", &inbound);
-    let to_member = Handshake::new(Role::Dialler, entry::hello(2).into(), Secrets::default().into(), [2; 32]).unwrap();
-    save("handshake", "to-member", &to_member.to_member("10.0.0.1:7402").unwrap().hello());
-    save("handshake", "hello", &encode_hello(&entry::hello(2), &[2; 32]));
+    let to_member = Greeting { dialled: Some("10.0.0.1:7402".into()), ..Greeting::default() };
+    save("handshake", "to-member", &encode_hello(&entry::hello(2), &[2; 32], &to_member));
+    save("handshake", "hello", &encode_hello(&entry::hello(2), &[2; 32], &Greeting::default()));
     save("handshake", "refused", &entry::framed(FrameKind::Refused, false, 0, b"wrong cluster secret"));
 }
 

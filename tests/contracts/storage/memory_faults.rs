@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::env::Entropy;
-use quorate::storage::memory::{Faults, MemoryDisk, MemoryStorage};
-use quorate::storage::{Batch, Durability, Keyspace, Space, Storage, StorageError};
+use quorate::platform::env::Entropy;
+use quorate::platform::storage::memory::{Faults, MemoryDisk, MemoryStorage};
+use quorate::platform::storage::{Batch, Durability, Keyspace, Space, Storage, StorageError};
 
 fn disk(seed: u64) -> MemoryDisk {
     MemoryDisk::new(Arc::new(Entropy::seeded(seed)))

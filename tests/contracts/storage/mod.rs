@@ -13,11 +13,11 @@ mod suite;
 
 use std::sync::Arc;
 
-use quorate::env::Entropy;
-use quorate::metrics::Metrics;
-use quorate::storage::memory::MemoryDisk;
-use quorate::storage::records::RecordCache;
-use quorate::storage::{Storage, StorageError};
+use quorate::platform::env::Entropy;
+use quorate::platform::metrics::Metrics;
+use quorate::platform::storage::memory::MemoryDisk;
+use quorate::platform::storage::records::RecordCache;
+use quorate::platform::storage::{Storage, StorageError};
 
 /// A disk or directory on which a store can be opened repeatedly.
 trait Backend {
@@ -74,13 +74,13 @@ impl Default for Rocks {
 #[cfg(feature = "rocksdb")]
 impl Backend for Rocks {
     fn open(&self) -> Result<Box<dyn Storage>, StorageError> {
-        let storage = quorate::storage::rocks::RocksStorage::open(self.0.path(), &rocks_files::small())?;
+        let storage = quorate::platform::storage::rocks::RocksStorage::open(self.0.path(), &rocks_files::small())?;
         Ok(Box::new(storage))
     }
 
     fn open_copy(&self, name: &str) -> Box<dyn Storage> {
-        use quorate::storage::directories::{STORE, restore_copy, verify};
-        use quorate::storage::rocks::{COPIES, RocksStorage};
+        use quorate::platform::storage::directories::{STORE, restore_copy, verify};
+        use quorate::platform::storage::rocks::{COPIES, RocksStorage};
 
         let copy = self.0.path().join(COPIES).join(name);
         verify(&copy).unwrap();

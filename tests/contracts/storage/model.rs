@@ -5,7 +5,7 @@ use std::ops::Bound::{Excluded, Included};
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate::storage::{Batch, Change, Durability, Keyspace, Storage};
+use quorate::platform::storage::{Batch, Change, Durability, Keyspace, Storage};
 
 use super::{Backend, Memory};
 

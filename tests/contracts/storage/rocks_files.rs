@@ -6,9 +6,9 @@ use std::ops::Bound::Unbounded;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use quorate::env::Entropy;
-use quorate::storage::rocks::{DIRECTORY, RocksOptions, RocksStorage};
-use quorate::storage::{Batch, Durability, Keyspace, Storage, StorageError};
+use quorate::platform::env::Entropy;
+use quorate::platform::storage::rocks::{DIRECTORY, RocksOptions, RocksStorage};
+use quorate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 
 /// Returns options with small buffers, so that little data triggers flushes and compactions.
 pub(crate) fn small() -> RocksOptions {

@@ -6,8 +6,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use quorate::storage::rocks::{RocksOptions, RocksStorage};
-use quorate::storage::{Durability, Storage, StorageError};
+use quorate::platform::storage::rocks::{RocksOptions, RocksStorage};
+use quorate::platform::storage::{Durability, Storage, StorageError};
 
 use super::rocks_files::{committed_prefix, numbered, small};
 

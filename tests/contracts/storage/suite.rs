@@ -4,7 +4,7 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use quorate::storage::{Batch, Durability, Keyspace, Storage, StorageError};
+use quorate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 
 use super::Backend;
 

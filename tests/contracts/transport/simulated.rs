@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quorate::env::{Blocking, BoxFuture, Buggify, Entropy, Env, Tasks};
+use quorate::platform::env::{Blocking, BoxFuture, Buggify, Entropy, Env, Tasks};
 use quorate::sim::net::{CrashKind, Link, SimNet};
 use quorate::sim::time::{SimClock, SimTime, run};
 use quorate::sim::transport::SimTransport;

@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::env::{BoxFuture, Env};
-use quorate::transport::messages::{
+use quorate::platform::env::{BoxFuture, Env};
+use quorate::platform::transport::messages::{
     CopyStatus, Read, ReadReply, RefusalCode, Reply, ReplyBody, Request, RequestBody, Target,
 };
-use quorate::transport::{CallError, CallResponse, ForeignNode, Handler, Hello, Transport};
-use quorate::types::{ClusterId, Incarnation, NodeId, StoreId};
+use quorate::platform::transport::{CallError, CallResponse, ForeignNode, Handler, Hello, Transport};
+use quorate::protocol::types::{ClusterId, Incarnation, NodeId, StoreId};
 use tokio::sync::{Semaphore, watch};
 
 /// A timeout that a successful call never reaches.
@@ -236,7 +236,7 @@ pub(crate) async fn wrong_store_id_is_rejected(network: &impl TestNetwork) {
     assert_eq!(echoed(&a.transport.call(&b.address, right, echo_request("x"), LONG_TIMEOUT).await.unwrap()), "x");
     let invalid = Some(StoreId::from_bits(666));
     let error = a.transport.call(&b.address, invalid, echo_request("y"), LONG_TIMEOUT).await.unwrap_err();
-    assert!(matches!(&error, CallError::Rejected(text) if text.contains("store")), "{error:?}");
+    assert!(matches!(&error, CallError::Rejected(why) if why.text.contains("store")), "{error:?}");
     assert_eq!(echo.handled.load(Ordering::Relaxed), 1, "a rejected call must not reach the peer");
     close(&[&a, &b]).await;
 }
@@ -246,9 +246,9 @@ pub(crate) async fn handler_can_reject_a_peer(network: &impl TestNetwork) {
     let strict = Echo::refusing(Some("you are not on the list"));
     let b = serving(network, 2, strict.clone()).await;
     let error = a.transport.call(&b.address, None, echo_request("x"), LONG_TIMEOUT).await.unwrap_err();
-    assert!(matches!(&error, CallError::Rejected(text) if text.contains("not on the list")), "{error:?}");
+    assert!(matches!(&error, CallError::Rejected(why) if why.text.contains("not on the list")), "{error:?}");
     let error = b.transport.call(&a.address, None, echo_request("x"), LONG_TIMEOUT).await.unwrap_err();
-    assert!(matches!(&error, CallError::Rejected(text) if text.contains("not on the list")), "{error:?}");
+    assert!(matches!(&error, CallError::Rejected(why) if why.text.contains("not on the list")), "{error:?}");
     assert_eq!(strict.handled.load(Ordering::Relaxed), 0);
     close(&[&a, &b]).await;
 }
@@ -267,7 +267,8 @@ pub(crate) async fn foreign_cluster_is_rejected(network: &impl TestNetwork) {
         assert!(matches!(&refused, CallError::OtherCluster(reason) if reason.contains("other cluster")), "{refused:?}");
         let dialled = listed.then(|| b.address.clone());
         let cluster = ClusterId::from_bits(1);
-        let foreign_node = ForeignNode { cluster, name: "n1".into(), address: a.address.clone(), dialled };
+        let foreign_node =
+            ForeignNode { cluster, name: "n1".into(), address: a.address.clone(), dialled, member_since: None };
         assert_eq!(*called.overheard.lock().unwrap(), [foreign_node]);
         assert_eq!(*calling.overheard.lock().unwrap(), []);
         assert_eq!(called.handled.load(Ordering::SeqCst), 0);

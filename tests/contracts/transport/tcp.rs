@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use prost::Message;
-use quorate::env::{BoxFuture, Env};
-use quorate::transport::counters::Stats;
-use quorate::transport::frame::{self, FrameKind};
-use quorate::transport::handshake::{Handshake, HandshakeStep, Role, Secrets};
-use quorate::transport::messages::{RefusalCode, Reply};
-use quorate::transport::tcp::{LinkEvent, Listener, Net, Stream, TcpConfig, TcpTransport, TokioNet};
-use quorate::transport::{CallError, Transport};
-use quorate::types::StoreId;
+use quorate::platform::env::{BoxFuture, Env};
+use quorate::platform::transport::counters::Stats;
+use quorate::platform::transport::frame::{self, FrameKind};
+use quorate::platform::transport::handshake::{Greeting, Handshake, HandshakeStep, Role, Secrets};
+use quorate::platform::transport::messages::{RefusalCode, Reply};
+use quorate::platform::transport::tcp::{LinkEvent, Listener, Net, Stream, TcpConfig, TcpTransport, TokioNet};
+use quorate::platform::transport::{CallError, RejectionCause, Transport};
+use quorate::protocol::types::StoreId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -97,7 +97,7 @@ async fn raw_dialler(address: &str) -> TcpStream {
 async fn raw_dialler_with(address: &str, secrets: Secrets, before_proof: impl FnOnce()) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let me = Arc::new(hello(77, "raw"));
-    let mut handshake = Handshake::new(Role::Dialler, me, Arc::new(secrets), [9; 32]).unwrap();
+    let mut handshake = Handshake::new(Role::Dialler, me, Arc::new(secrets), [9; 32], &Greeting::default()).unwrap();
     send(&mut stream, FrameKind::Hello, 0, &handshake.hello()).await;
     let (kind, _, body) = receive(&mut stream).await.unwrap();
     let HandshakeStep::Send(kind, body) = handshake.receive(kind, &body.into()).unwrap() else {
@@ -137,8 +137,8 @@ async fn an_unknown_frame_is_answered_and_a_damaged_one_ends_the_connection() {
     peer.write_all(&unknown).await.unwrap();
     let (kind, id, body) = receive(&mut peer).await.unwrap();
     assert_eq!((FrameKind::of(kind), id), (Some(FrameKind::Reply), 5));
-    let reply = <quorate::transport::messages::Reply as prost::Message>::decode(&body[..]).unwrap();
-    assert!(matches!(reply.tell, Some(quorate::transport::messages::ReplyBody::Refused(_))), "{reply:?}");
+    let reply = <quorate::platform::transport::messages::Reply as prost::Message>::decode(&body[..]).unwrap();
+    assert!(matches!(reply.tell, Some(quorate::platform::transport::messages::ReplyBody::Refused(_))), "{reply:?}");
     // An undecodable request is rejected, and the connection stays open.
     send(&mut peer, FrameKind::Request, 6, &[0xff; 7]).await;
     assert_eq!(receive(&mut peer).await.unwrap().1, 6);
@@ -178,7 +178,7 @@ async fn cluster_secret_is_required_and_rotates_at_runtime() {
     let (a, _, _) = serving(1, build(&[b"old"])).await;
     let (b, address, _) = serving(2, build(&[b"new"])).await;
     let error = a.call(&address, None, echo_request("x"), LONG_TIMEOUT).await.unwrap_err();
-    assert!(matches!(&error, CallError::Rejected(text) if text.contains("wrong cluster secret")), "{error:?}");
+    assert!(matches!(&error, CallError::Rejected(why) if why.cause == RejectionCause::Authentication), "{error:?}");
     b.set_secrets(Secrets::new(&[b"new", b"old"]));
     a.set_secrets(Secrets::new(&[b"old", b"new"]));
     let answer = loop {
@@ -227,7 +227,9 @@ async fn calls_over_the_limits_fail_without_being_sent() {
 /// Accepts a connection and completes its handshake.
 async fn raw_accept(listener: &TcpListener) -> TcpStream {
     let (mut stream, _) = listener.accept().await.unwrap();
-    let mut handshake = Handshake::new(Role::Listener, Arc::new(hello(9, "mute")), Arc::default(), [1; 32]).unwrap();
+    let mut handshake =
+        Handshake::new(Role::Listener, Arc::new(hello(9, "mute")), Arc::default(), [1; 32], &Greeting::default())
+            .unwrap();
     for _ in 0..2 {
         let (kind, _, body) = receive(&mut stream).await.unwrap();
         match handshake.receive(kind, &body.into()).unwrap() {
@@ -244,11 +246,11 @@ async fn message_over_64_mib_is_sent_only_to_a_peer_that_accepts_it() {
     let (a, _, _) = serving(1, TcpConfig::default()).await;
     let (b, address, _) = serving(2, TcpConfig::default()).await;
     assert_eq!(echoed(&a.call(&address, None, large(), LONG_TIMEOUT).await.unwrap()).len(), 65 << 20);
-    // Like a node of 0.4.0, this peer states no limit, and would close the connection.
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let (_open, refused) = tokio::join!(raw_accept(&listener), a.call(&address, None, large(), LONG_TIMEOUT));
-    assert!(matches!(&refused, Err(CallError::Busy(why)) if why.contains("upgrade")), "{:?}", refused.err());
+
+    let (small, address, _) = serving(3, TcpConfig { max_message: 64 << 20, ..TcpConfig::default() }).await;
+    let refused = a.call(&address, None, large(), LONG_TIMEOUT).await;
+    assert!(matches!(&refused, Err(CallError::Busy(why)) if why.contains("limit")), "{:?}", refused.err());
+    small.shutdown().await;
     a.shutdown().await;
     b.shutdown().await;
 }
@@ -319,7 +321,7 @@ async fn unresponsive_link_is_detected_without_a_socket_error() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn forwarded_write_fails_with_a_lost_machine_but_outlasts_a_paused_process() {
-    use quorate::transport::messages::{Request, RequestBody};
+    use quorate::platform::transport::messages::{Request, RequestBody};
     use socket2::{SockFilter, SockRef};
 
     let (a, _, _) = serving(1, TcpConfig::default()).await;
@@ -477,7 +479,7 @@ async fn hostname_is_resolved_again_after_reaching_the_wrong_node() {
     let (dialler, names, gamma, address) = by_name(&[&address_of_delta]).await;
     let gammas = Some(StoreId::from_bits(1003));
     let elsewhere = dialler.call(GAMMA, gammas, echo_request("x"), LONG_TIMEOUT).await.unwrap_err();
-    assert!(matches!(&elsewhere, CallError::Rejected(reason) if reason.contains("has store")), "{elsewhere:?}");
+    assert!(matches!(&elsewhere, CallError::Rejected(reason) if reason.text.contains("has store")), "{elsewhere:?}");
     *names.0.lock().unwrap() = vec![address];
     let clock = Env::real().clock;
     let answer = loop {

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use quorate::kv::wire::{from_base64, to_base64};
-use quorate::types::{Bucket, Key, ObjectId};
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 
 use super::{Response, raw, request, send};
 

@@ -3,7 +3,7 @@
 
 use std::sync::OnceLock;
 
-use quorate::http::openapi;
+use quorate::server::http::openapi;
 use serde_json::Value;
 
 use super::Response;

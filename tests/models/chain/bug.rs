@@ -37,8 +37,6 @@ pub(super) enum Bug {
     DropsWithoutSources,
     /// A change waits for its bystanders.
     WaitsForBystanders,
-    /// A change passes over a member that runs a release without confirmations.
-    PassesOverLegacy,
     /// The data loss check of a skip trusts the pledge of a bystander.
     TrustsBystanderPledge,
     /// A continuing owner skips the merge although the replica count has decreased.

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use quorate::ring::ChainView;
-use quorate::ring::change::{classify_successor, skip};
-use quorate::ring::risk::data_loss_risks;
+use quorate::protocol::ring::ChainView;
+use quorate::protocol::ring::change::{classify_successor, skip};
+use quorate::protocol::ring::risk::data_loss_risks;
 
 use super::super::explore::{Model, fingerprint};
 use super::bug::Bug;
@@ -87,7 +87,7 @@ impl World {
     }
 
     /// Returns the live members that have not completed the change, and the stores that they are waiting for.
-    fn unfinished(&self, state: &State, frozen: Set) -> BTreeSet<quorate::types::StoreId> {
+    fn unfinished(&self, state: &State, frozen: Set) -> BTreeSet<quorate::protocol::types::StoreId> {
         let members = self.rules.members(state.decided) & !frozen;
         let mut waits = BTreeSet::new();
         for index in set_bits(members).filter(|index| !state.nodes[*index].dead) {

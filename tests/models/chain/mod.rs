@@ -2,7 +2,7 @@
 //! or skipped while coordinators use outdated layouts. No acknowledged write may be lost or missed by a quorum read,
 //! and every change must be able to finish, also beside a frozen bystander.
 //!
-//! All decisions come from the real `quorate::ring` and `quorate::quorum` code. The model supplies the ordering and the
+//! All decisions come from the real `quorate::protocol::ring` and `quorate::protocol::quorum` code. The model supplies the ordering and the
 //! faults: crashes that lose unflushed data, lost disks, delayed commits, and delayed or lost replies. `world` lists
 //! the state space reductions.
 //!
@@ -19,10 +19,12 @@ mod world;
 
 use std::collections::BTreeSet;
 
-use quorate::quorum::Level;
-use quorate::ring::change::{abort, follow_up, skip};
-use quorate::ring::{BucketSettings, Chain, Layout, LayoutHash, LayoutSpec, Member, MemberIndex, RegionOwners};
-use quorate::types::{Bucket, NodeId, StoreId};
+use quorate::protocol::quorum::Level;
+use quorate::protocol::ring::change::{abort, follow_up, skip};
+use quorate::protocol::ring::{
+    BucketSettings, Chain, Layout, LayoutHash, LayoutSpec, Member, MemberIndex, RegionOwners,
+};
+use quorate::protocol::types::{Bucket, NodeId, StoreId};
 
 use super::explore::{assert_finds_bug, assert_safe, quick_or_full};
 use bug::Bug;
@@ -226,11 +228,6 @@ fn beside_frozen(bystander: usize, world: World) -> World {
     World { bystanders: 1 << bystander, symmetric: &[], settle_one_in: 16, ..world }
 }
 
-fn with_legacy(node: usize, mut world: World) -> World {
-    world.rules.legacy = 1 << node;
-    World { symmetric: &[], ..world }
-}
-
 fn scenarios() -> Vec<(&'static str, World)> {
     let (w_one, w_all) = ((Level::One, Level::All), (Level::All, Level::One));
     let at = |(write, read), layouts| World { symmetric: A_AND_B, ..levels(layouts, write, read) };
@@ -274,8 +271,6 @@ fn scenarios() -> Vec<(&'static str, World)> {
         ("a running owner removed", World { symmetric: A_AND_B, ..majority(dead_replaced()) }),
         ("a change planned again", first_million(replanned())),
         ("a bucket created midway", first_million(bucket_created_midway())),
-        ("one of three replaced, an older release departs", with_legacy(C, replace_one())),
-        ("a running joiner removed beside an older release", first_million(with_legacy(B, running_joiner_removed()))),
         ("one leaves, continuing owner coordinates", World { coordinators: 1 << A | 1 << B, ..leaves() }),
         ("one leaves, and coordinates", World { coordinators: 1 << C, ..leaves() }),
     ]
@@ -393,7 +388,6 @@ fn every_rule_is_needed() {
         (Bug::NeverFenced, dead_joiner_kept()),
         (Bug::DropsWithoutSources, majority(dead_replaced())),
         (Bug::WaitsForBystanders, beside_frozen(A, replace_one())),
-        (Bug::PassesOverLegacy, with_legacy(B, abort_decided())),
         (Bug::TrustsBystanderPledge, switched(&[B, C, D, E])),
         (Bug::KeepsThoughFewer, majority(n_changed(3, 1))),
         (

@@ -4,14 +4,14 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::quorum::{Level, OwnersIn, RegionOwners, Requirement, Tally, requirement};
-use quorate::ring::confirmation::{Confirmations, decide, set_optional_members};
-use quorate::ring::live::{ChainView, LayoutReplicaSet, replicas_of};
-use quorate::ring::sync::{FinishedTransfers, must_clear_partition};
-use quorate::ring::trackers::OwnTracker;
-use quorate::ring::validation::RequestLayouts;
-use quorate::ring::{Chain, Layout, Tracker, Trackers};
-use quorate::types::{PartitionId, StoreId};
+use quorate::protocol::quorum::{Level, OwnersIn, RegionOwners, Requirement, Tally, requirement};
+use quorate::protocol::ring::confirmation::{Confirmations, decide, set_optional_members};
+use quorate::protocol::ring::live::{ChainView, LayoutReplicaSet, replicas_of};
+use quorate::protocol::ring::sync::{FinishedTransfers, must_clear_partition};
+use quorate::protocol::ring::trackers::OwnTracker;
+use quorate::protocol::ring::validation::RequestLayouts;
+use quorate::protocol::ring::{Chain, Layout, Tracker, Trackers};
+use quorate::protocol::types::{PartitionId, StoreId};
 
 use super::bug::Bug;
 use super::state::{NODES, Node, Set, Track, has, set_bits};
@@ -104,8 +104,6 @@ pub(super) struct Rules {
     pub(super) owners: Vec<Set>,
     pub(super) write: Level,
     pub(super) read: Level,
-    /// Nodes that run a release without confirmations.
-    pub(super) legacy: Set,
     pub(super) bug: Option<Bug>,
 }
 
@@ -139,7 +137,6 @@ impl Rules {
             owners,
             write,
             read,
-            legacy: 0,
             bug: None,
         }
     }
@@ -166,25 +163,14 @@ impl Rules {
                 Some(Bug::NeverFenced) => 0,
                 _ => track.declined,
             };
-            let confirmations = match has(self.legacy, node) {
-                true => Confirmations::of_legacy(&tracker(*track)),
-                false => Confirmations {
-                    confirmed: versions(confirmed),
-                    declined: versions(declined),
-                    ..Confirmations::default()
-                },
+            let confirmations = Confirmations {
+                confirmed: versions(confirmed),
+                declined: versions(declined),
+                ..Confirmations::default()
             };
-            if !has(self.legacy, me) {
-                confirmations.merge_into(&mut table, store(node), 1);
-            }
+            confirmations.merge_into(&mut table, store(node), 1);
         }
-        let optional = match self.bug {
-            _ if has(self.legacy, me) => 0,
-            Some(Bug::WaitsForBystanders) => 0,
-            Some(Bug::PassesOverLegacy) => Set::MAX,
-            _ if self.legacy != 0 => 0,
-            _ => Set::MAX,
-        };
+        let optional = if self.bug == Some(Bug::WaitsForBystanders) { 0 } else { Set::MAX };
         set_optional_members(&mut table, set_bits(optional).map(store).collect());
         table
     }
@@ -193,7 +179,7 @@ impl Rules {
     fn votes_on(&self, me: usize) -> Set {
         let is_voter = |version: &u8| self.chain(1, *version).voters().iter().any(|(_, voter)| *voter == store(me));
         let versions = (2..=self.layouts.len() as u8).filter(is_voter);
-        if has(self.legacy, me) { 0 } else { set(versions.map(u64::from)) }
+        set(versions.map(u64::from))
     }
 
     fn merged(merged: &[u8; NODES]) -> FinishedTransfers {
@@ -310,7 +296,7 @@ impl Rules {
     /// Builds the quorum requirement for these owner lists.
     pub(super) fn requirement(lists: &[LayoutReplicaSet<'_>], level: Level) -> Requirement {
         let regions = |list: &LayoutReplicaSet<'_>| {
-            let region = |region: &quorate::ring::live::RegionReplicaSet<'_>| RegionOwners {
+            let region = |region: &quorate::protocol::ring::live::RegionReplicaSet<'_>| RegionOwners {
                 region: region.region.into(),
                 n: region.n.into(),
                 owners: region.owners.clone(),

@@ -10,8 +10,8 @@
 //! - A node that already stores the write merges from its sources immediately.
 //! - States that differ only by swapping symmetric nodes are treated as equal.
 
-use quorate::ring::change::{SuccessorKind, classify_successor};
-use quorate::ring::risk::data_loss_risks;
+use quorate::protocol::ring::change::{SuccessorKind, classify_successor};
+use quorate::protocol::ring::risk::data_loss_risks;
 
 use super::super::explore::Model;
 use super::bug::Bug;
@@ -118,12 +118,12 @@ impl World {
             self.rules.bug,
             Some(Bug::ForgetsPendingOwner | Bug::IgnoresLiveLayout | Bug::WrongN | Bug::CountsExOwner)
         );
-        let alter_owners = |lists: &mut Vec<quorate::ring::live::LayoutReplicaSet<'_>>| match self.rules.bug {
+        let alter_owners = |lists: &mut Vec<quorate::protocol::ring::live::LayoutReplicaSet<'_>>| match self.rules.bug {
             Some(Bug::IgnoresLiveLayout) => lists.truncate(1),
             Some(Bug::ForgetsPendingOwner) => {
                 for list in lists.iter_mut() {
                     let version = list.version;
-                    let pending = |owner: &quorate::types::StoreId| {
+                    let pending = |owner: &quorate::protocol::types::StoreId| {
                         version > u64::from(base) && !(0..NODES).any(|n| store(n) == *owner && synced(n, version))
                     };
                     list.regions.iter_mut().for_each(|region| region.owners.retain(|owner| !pending(owner)));

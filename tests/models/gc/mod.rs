@@ -27,8 +27,8 @@ mod liveness;
 mod rules;
 mod state;
 
-use quorate::causality::{self, MergeRules, Object, Payload, Supersedes, VersionVector};
-use quorate::types::{ActorId, Stamp, Wall};
+use quorate::protocol::causality::{self, MergeRules, Object, Payload, Supersedes, VersionVector};
+use quorate::protocol::types::{ActorId, Stamp, Wall};
 
 use super::explore::{Model, assert_finds_bug, assert_safe, quick_or_full};
 use bug::Bug;

@@ -1,7 +1,7 @@
 //! State of the GC model: objects, owners, a hint, delayed messages, a pending read and GC rounds.
 //!
 //! Objects use a compact encoding that is fast to copy and hash. `model_object_matches_real_object` checks it against
-//! `quorate::causality`.
+//! `quorate::protocol::causality`.
 
 use std::hash::{Hash, Hasher};
 

@@ -2,8 +2,8 @@
 //! a node has received, and the highest proposal. Merge drops outranked siblings but keeps their dots in the context, and
 //! such a context must never remove a sibling that still matters.
 
-use quorate::causality::{Dot, MergeRules, Object, Payload, Supersedes, VersionVector, Write, write};
-use quorate::types::{ActorId, Stamp};
+use quorate::protocol::causality::{Dot, MergeRules, Object, Payload, Supersedes, VersionVector, Write, write};
+use quorate::protocol::types::{ActorId, Stamp};
 
 use crate::explore::{Model, Shared, assert_finds_bug, assert_safe, quick_or_full};
 

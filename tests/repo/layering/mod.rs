@@ -7,7 +7,6 @@ mod planted;
 mod source;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
 use source::{PathUse, Scan, has_prefix, module_of, sources, test_files};
 
@@ -181,8 +180,8 @@ fn violations(file: &str, source: &str, whole_file_is_test: bool) -> Vec<String>
         if pure && path.len() > 1 && impure.iter().any(|prefix| has_prefix(&path, prefix)) {
             report(format!("{} is pure: no runtime, socket, disk or randomness", module[0]));
         }
-        // `lib.rs` and the `compat.rs` files only re-export, from any layer.
-        if test || file == "lib.rs" || Path::new(file).ends_with("compat.rs") {
+        // `lib.rs` only re-exports, from any layer.
+        if test || file == "lib.rs" {
             continue;
         }
         for (prefix, owners, reason) in RESERVED {
@@ -252,7 +251,7 @@ fn the_table_lists_every_folder_and_module() {
                 let (folder, modules) = FOLDERS[layer.folder];
                 unused.remove(&(folder, modules[layer.module]));
             }
-            None if ["lib.rs", "main.rs", "compat.rs"].contains(&file.as_str()) => {}
+            None if ["lib.rs", "main.rs"].contains(&file.as_str()) => {}
             None => {
                 let is_folder = FOLDERS.iter().any(|(folder, _)| *file == format!("{folder}/mod.rs"));
                 assert!(is_folder, "add src/{file} to a folder in FOLDERS");

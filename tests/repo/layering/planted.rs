@@ -133,7 +133,6 @@ fn allowed_imports_pass() {
         ),
         ("client/mod.rs", "use crate::kv::Kv; use crate::protocol::types::Key; use tokio::time::sleep;"),
         ("main.rs", "use quorate::cli; fn main() { quorate::cli::run() }"),
-        ("kv/compat.rs", "pub use crate::node::Node as OldName;"),
         ("cli/dev.rs", "use crate::{client, server::http, node, sim};"),
     ];
     for (file, source) in good {

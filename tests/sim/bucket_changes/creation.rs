@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::unstable::{FORGET_FENCE, IGNORE_FENCE};
 use quorate::kv::admin::{BucketAdmin as _, Precondition};
+use quorate::options::WriteOptions;
+use quorate::platform::env::unstable::{FORGET_FENCE, IGNORE_FENCE};
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::RequestBody;
-use quorate::{Bucket, ErrorCode, Kv as _, Level, Outcome, WriteOptions};
+use quorate::{Bucket, ErrorCode, Kv as _, Level, Outcome};
 use serde_json::{Value, json};
 
 use super::{Bug, MS, bucket, create, has_key, hiding_settings, put, start};

@@ -3,13 +3,15 @@
 mod creation;
 mod purge;
 mod settings;
+mod starting_members;
 mod stranded;
 
 use std::time::Duration;
 
+use quorate::options::WriteOptions;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::time::SimTime;
-use quorate::{Bucket, Error, Kv as _, Level, WriteOptions};
+use quorate::{Bucket, Error, Kv as _, Level};
 use serde_json::{Value, json};
 
 use crate::harness::{SECOND, start_cluster};

@@ -1,8 +1,9 @@
 //! The writes of a member that misses a purge stay until an operator has exported them.
 
+use quorate::Level;
 use quorate::kv::admin::layouts::{CommitRequest, PlanRequest};
 use quorate::kv::admin::{BucketAdmin as _, LayoutAdmin as _, NodeView as _};
-use quorate::{Level, WriteOptions, WriteRequest};
+use quorate::options::{WriteOptions, WriteRequest};
 use serde_json::json;
 
 use super::{BUCKET, bucket, put, start};

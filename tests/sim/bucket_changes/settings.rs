@@ -1,10 +1,10 @@
 //! Of the settings changes with one ETag, at most one succeeds.
 
 use quorate::ErrorCode;
-use quorate::env::unstable::TRUST_SETTINGS_LEASE;
 use quorate::kv::admin::{BucketAdmin as _, Precondition};
+use quorate::platform::env::unstable::TRUST_SETTINGS_LEASE;
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::RequestBody;
 use serde_json::json;
 
 use super::{BUCKET, Bug, MS, bucket, start};

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::{Condition, Error, ErrorCode, ErrorReason, Lifetime, WriteOptions, WriteRequest};
+use quorate::errors::ErrorReason;
+use quorate::options::{Lifetime, WriteOptions, WriteRequest};
+use quorate::{Condition, Error, ErrorCode};
 use serde_json::json;
 
 use super::{Topology, World, id};
@@ -107,5 +109,5 @@ fn set_replaces_all_copies_after_a_restart(bug: Option<&'static str>) -> bool {
 #[test]
 fn blind_write_exceeds_the_other_owners_versions_only_if_clocks_follow_each_other() {
     assert!(set_replaces_all_copies_after_a_restart(None));
-    assert!(!set_replaces_all_copies_after_a_restart(Some(quorate::env::bugs::CACHE_CLOCK_IGNORES_PEERS)));
+    assert!(!set_replaces_all_copies_after_a_restart(Some(quorate::platform::env::bugs::CACHE_CLOCK_IGNORES_PEERS)));
 }

@@ -1,10 +1,11 @@
 //! Scenarios in a cache with a backing bucket.
 
 use futures_util::future::join_all;
+use quorate::Level;
 use quorate::kv::admin::BucketAdmin as _;
+use quorate::options::WriteOptions;
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::RequestBody;
-use quorate::{Level, WriteOptions};
 use serde_json::json;
 
 use super::{BOUND, Topology, World, at_level, id, needs};

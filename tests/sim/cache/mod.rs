@@ -8,9 +8,10 @@ mod scope;
 
 use std::time::Duration;
 
+use quorate::options::WriteOptions;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::time::SimTime;
-use quorate::{Error, Level, ObjectId, WriteOptions};
+use quorate::{Error, Level, ObjectId};
 use serde_json::json;
 
 use crate::relay::two_regions;

@@ -5,9 +5,10 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::{Entropy, bugs};
+use quorate::Level;
 use quorate::kv::Outcome;
-use quorate::{Level, ReadOptions, WriteOptions};
+use quorate::options::{ReadOptions, WriteOptions};
+use quorate::platform::env::{Entropy, bugs};
 use serde_json::json;
 
 use super::{BOUND, Topology, World, id};
@@ -152,7 +153,7 @@ impl Run {
     }
 
     fn is_same_process(&self, machine: usize, since: u64) -> bool {
-        use quorate::env::Clock as _;
+        use quorate::platform::env::Clock as _;
         self.world.cluster.node(machine).is_some()
             && self.world.cluster.clock(machine).now().0 >= self.world.time.now() - since
     }

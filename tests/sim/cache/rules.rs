@@ -5,9 +5,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate::options::WriteOptions;
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::RequestBody;
-use quorate::{ErrorCode, Level, WriteOptions};
+use quorate::{ErrorCode, Level};
 use serde_json::json;
 
 use super::{BOUND, Topology, World, at_level, id, needs};

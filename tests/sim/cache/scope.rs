@@ -3,17 +3,16 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::unstable::CACHE_COPIES_AFTER_GAP;
+use quorate::Level;
 use quorate::kv::admin::NodeView as _;
-use quorate::sim::cluster::Setup;
+use quorate::options::{ReadOptions, WriteOptions};
+use quorate::platform::env::unstable::CACHE_COPIES_AFTER_GAP;
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::RequestBody;
-use quorate::{Level, ReadOptions, WriteOptions};
 use serde_json::json;
 
 use super::{BOUND, Topology, World, at_level, id, needs};
 use crate::harness::{SECOND, sim};
-use crate::older_fields::with_older_fields;
 use crate::relay::{EU, US};
 use crate::world::is_message;
 
@@ -225,14 +224,6 @@ async fn lose_invalidation(world: &World) -> (bool, bool) {
 
 async fn lost_invalidation_names_its_key(time: SimTime, bug: Bug) -> bool {
     lose_invalidation(&filled(time, Topology::FourNodes, bug, json!({"mode": "lww"})).await).await == (true, false)
-}
-
-#[test]
-fn invalidation_lost_by_an_older_release_concerns_all_keys() {
-    sim(1, |time| async move {
-        let world = World::of(time, Setup { wraps: with_older_fields(), lag: 0.0, ..Setup::new(1, 4) }).await;
-        assert_eq!(lose_invalidation(&fill(world, json!({"mode": "lww"})).await).await, (true, true));
-    });
 }
 
 /// Both owners lose an invalidation, and the second learns of that before the first.

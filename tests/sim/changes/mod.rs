@@ -10,8 +10,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate::kv::{ChangeCursor, ChangeOptions, ChangePage, ErrorReason, RepairMode};
+use quorate::options::ReadOptions;
 use quorate::sim::cluster::Cluster;
-use quorate::{Bucket, Error, Key, Kv, Level, ObjectId, ReadOptions, SiblingView};
+use quorate::{Bucket, Error, Key, Kv, Level, ObjectId, SiblingView};
 
 use crate::harness::SECOND;
 

@@ -5,16 +5,17 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::{Entropy, Tasks};
+use quorate::Level;
 use quorate::kv::{ChangeOptions, Update};
+use quorate::options::{Lifetime, WriteOptions, WriteRequest};
+use quorate::platform::env::{Entropy, Tasks};
+use quorate::platform::storage::Durability;
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::drive::{Options, RunScenario};
 use quorate::sim::faults::{Schedule, SimFaultKind};
 use quorate::sim::layouts::{ChurnFocus, churn, settled};
 use quorate::sim::net::CrashKind;
 use quorate::sim::rollbacks::RollbackLog;
-use quorate::storage::Durability;
-use quorate::{Level, Lifetime, WriteOptions, WriteRequest};
 use serde_json::json;
 
 use super::{BUCKET, Mirror, bucket, contents, id};

@@ -8,8 +8,9 @@ use futures_util::future::join_all;
 use quorate::kv::mock::MockKv;
 use quorate::kv::{Change, ChangeCursor, ChangeOptions, ErrorReason, Update};
 use quorate::node::NodeOptions;
-use quorate::storage::Keyspace;
-use quorate::{ErrorCode, Kv, Level, Lifetime, ReadOptions, WriteOptions, WriteRequest};
+use quorate::options::{Lifetime, ReadOptions, WriteOptions, WriteRequest};
+use quorate::platform::storage::Keyspace;
+use quorate::{ErrorCode, Kv, Level};
 use serde_json::json;
 
 use super::rules::{setup, start};

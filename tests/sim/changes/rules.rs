@@ -1,17 +1,18 @@
 //! One scenario for each rule of `docs/internals/changes.md`. Each returns whether the mirror ends identical.
 
 use futures_util::future::join_all;
+use quorate::Level;
 use quorate::kv::ChangeOptions;
 use quorate::kv::admin::BucketAdmin as _;
 use quorate::kv::admin::layouts::{CommitRequest, LayoutAdmin as _, PlanRequest, SkipRequest};
 use quorate::node::NodeOptions;
+use quorate::options::WriteOptions;
+use quorate::platform::storage::Durability;
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::faults::SimFault;
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::SimTime;
-use quorate::storage::Durability;
-use quorate::transport::messages::RequestBody;
-use quorate::{Level, WriteOptions};
 use serde_json::{Value, json};
 
 use super::{BUCKET, Mirror, bucket, contents, id};
@@ -269,7 +270,8 @@ fn request_on_an_unused_prefix_reads_no_log_while_other_keys_change() {
             false
         });
         let kv = world.cluster.kv(0).unwrap();
-        let options = ChangeOptions::default().with_prefix("rare/").with_cursor(Some(quorate::ChangeCursor::now()));
+        let options =
+            ChangeOptions::default().with_prefix("rare/").with_cursor(Some(quorate::changes::ChangeCursor::now()));
         let writes = async {
             time.sleep(SECOND / 10).await;
             for index in 0..200 {
@@ -289,7 +291,10 @@ fn request_on_an_unused_prefix_reads_no_log_while_other_keys_change() {
 #[test]
 fn member_that_was_absent_keeps_its_log_only_with_the_grace_period() {
     assert!(sim(1, |time| cursor_outlasts_an_absent_member(time, None)));
-    assert!(!sim(1, |time| cursor_outlasts_an_absent_member(time, Some(quorate::env::unstable::TRIM_UNREADABLE_LOG))));
+    assert!(!sim(1, |time| cursor_outlasts_an_absent_member(
+        time,
+        Some(quorate::platform::env::unstable::TRIM_UNREADABLE_LOG)
+    )));
 }
 
 async fn rollback_of_the_only_replica_expires_the_cursor(time: SimTime, bug: Bug) -> bool {

@@ -4,11 +4,11 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate::changes::ChangeCursor;
 use quorate::kv::admin::NodeView as _;
-use quorate::{
-    Bucket, ChangeCursor, ChangeOptions, Error, ErrorCode, Kv, Level, ListOptions, ReadOptions, WriteOptions,
-    WriteRequest,
-};
+use quorate::listing::ListOptions;
+use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
+use quorate::{Bucket, ChangeOptions, Error, ErrorCode, Kv, Level};
 
 use super::MS;
 use crate::world::{World, id};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use quorate::WriteOptions;
 use quorate::kv::admin::{WorkerAdmin as _, WorkerCommand};
+use quorate::options::WriteOptions;
 use quorate::sim::cluster::Setup;
 
 use super::MS;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::env::unstable;
+use quorate::platform::env::unstable;
 
 use super::load::{self, Kind, Sent};
 use super::{Bug, Fault, MS, inject, start};

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::unstable::{NEVER_WITHDRAW, WITHDRAW_WITHOUT_CLAIM};
+use quorate::Level;
+use quorate::options::{ReadOptions, WriteRequest};
+use quorate::platform::env::unstable::{NEVER_WITHDRAW, WITHDRAW_WITHOUT_CLAIM};
 use quorate::sim::time::SimTime;
-use quorate::{Level, ReadOptions, WriteRequest};
 
 use super::{Bug, Fault, MS, inject, inject_everywhere, start};
 use crate::harness::{SECOND, sim};

@@ -6,8 +6,9 @@ use std::time::Duration;
 use quorate::kv::admin::layouts::PlanRequest;
 use quorate::kv::admin::{LayoutAdmin as _, NodeView as _, WorkerAdmin as _, WorkerCommand};
 use quorate::node::unstable::{count_pages, redis_port};
+use quorate::options::WriteOptions;
 use quorate::sim::cluster::Setup;
-use quorate::{Bucket, Level, WriteOptions};
+use quorate::{Bucket, Level};
 use serde_json::json;
 use tokio::io::BufReader;
 

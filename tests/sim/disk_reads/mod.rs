@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use quorate::platform::storage::{Batch, Committed, Durability, Entry, Keyspace, Storage, StorageError};
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::time::SimTime;
-use quorate::storage::{Batch, Committed, Durability, Entry, Keyspace, Storage, StorageError};
 
 use crate::harness::start_cluster;
 use crate::world::World;

@@ -5,9 +5,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::kv::admin::BucketAdmin as _;
 use quorate::kv::{ChangeCursor, ChangeOptions, KeyPage, ListOptions};
+use quorate::options::WriteOptions;
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
-use quorate::{Bucket, Level, WriteOptions};
+use quorate::{Bucket, Level};
 use serde_json::{Value, json};
 
 use super::start_metered;

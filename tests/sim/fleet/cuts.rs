@@ -1,7 +1,8 @@
 //! Members that are silent but alive: a single one is fenced, removed and rejoins, and a region keeps working.
 
-use quorate::env::unstable::{NO_FENCE, NO_REJOIN, SILENCE_IS_GONE};
-use quorate::{Kv as _, Level, WriteOptions};
+use quorate::options::WriteOptions;
+use quorate::platform::env::unstable::{NO_FENCE, NO_REJOIN, SILENCE_IS_GONE};
+use quorate::{Kv as _, Level};
 
 use super::checks::{check_caches, check_keys, check_unmarked, is_unavailable, write_keys};
 use super::harness::{Fleet, HOME, Instance, REMOVE_AFTER, Setup, is_one_cluster};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::env::unstable::STOP_WITHOUT_LEAVING;
+use quorate::platform::env::unstable::STOP_WITHOUT_LEAVING;
 use quorate::sim::net::Link;
 use quorate::{Bucket, ChangeOptions, Kv as _, Level};
 use serde_json::json;

@@ -8,7 +8,8 @@ use std::process::Command;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate::{Kv as _, Level, ReadOptions};
+use quorate::options::ReadOptions;
+use quorate::{Kv as _, Level};
 
 use super::harness::{Fleet, Setup};
 use super::{Checked, run};

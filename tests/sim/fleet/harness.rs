@@ -7,14 +7,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::{Blocking, Buggify, Clock, Entropy, Env, Tasks};
 use quorate::kv::admin::{NodeView as _, WorkerAdmin as _, WorkerCommand};
 use quorate::node::{Config, NodeOptions, OnDataLoss};
+use quorate::platform::env::{Blocking, Buggify, Clock, Entropy, Env, Tasks};
+use quorate::platform::storage::Keyspace;
+use quorate::protocol::types::{ClusterId, StoreId};
 use quorate::sim::net::{CrashKind, Link, SimNet};
 use quorate::sim::time::{SimClock, SimTime};
 use quorate::sim::transport::SimTransport;
-use quorate::storage::Keyspace;
-use quorate::types::{ClusterId, StoreId};
 use quorate::{BucketHandle, Node};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -120,7 +120,8 @@ impl Process {
 
     /// Returns the size of all objects that this instance stores.
     pub(super) fn stored_bytes(&self) -> usize {
-        let objects = self.node.replica().storage().scan(Keyspace::Objects, Unbounded, Unbounded);
+        let replica = self.node.replica();
+        let objects = replica.storage().scan(Keyspace::Objects, Unbounded, Unbounded);
         objects.map(|object| object.unwrap().1.len()).sum()
     }
 

@@ -2,8 +2,8 @@
 
 use futures_util::future::join_all;
 use quorate::changes::ChangeOptions;
-use quorate::env::unstable::REMOVE_DESPITE_RISK;
 use quorate::node::OnDataLoss;
+use quorate::platform::env::unstable::REMOVE_DESPITE_RISK;
 use quorate::sim::net::{CrashKind, Link};
 use quorate::{Bucket, HandleError, Kv as _, Level};
 use serde_json::json;

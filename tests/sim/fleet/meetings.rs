@@ -1,7 +1,7 @@
 //! Two histories of one fleet, which wrong DNS answers create, become one again without hiding a loss.
 
 use quorate::Level;
-use quorate::env::unstable::{ADOPT_FOREIGN_REMOVAL, FORGET_LOSS, NO_MEET};
+use quorate::platform::env::unstable::{ADOPT_FOREIGN_REMOVAL, FORGET_LOSS, NO_MEET};
 use quorate::sim::net::CrashKind;
 
 use super::checks::{

@@ -1,7 +1,8 @@
 //! A member under memory pressure frees dead keys within seconds, and that brings back no value and repeats no write.
 
 use quorate::errors::ErrorReason;
-use quorate::{Kv as _, Level, WriteOptions, WriteRequest};
+use quorate::options::{WriteOptions, WriteRequest};
+use quorate::{Kv as _, Level};
 use serde_json::json;
 
 use super::harness::{HOME, Instance, Setup};
@@ -23,7 +24,7 @@ async fn add_pressure(instance: &Instance) -> Checked {
 
 fn stored_keys(instance: &Instance) -> usize {
     use std::ops::Bound::Unbounded;
-    instance.node.replica().storage().scan(quorate::storage::Keyspace::Objects, Unbounded, Unbounded).count()
+    instance.node.replica().storage().scan(quorate::platform::storage::Keyspace::Objects, Unbounded, Unbounded).count()
 }
 
 #[test]
@@ -190,7 +191,7 @@ fn write_with_a_past_expiry_does_not_end_quick_retries() {
         add_pressure(&instances[0]).await?;
         fleet.time.sleep(10 * SECOND).await;
         let began = fleet.time.now();
-        let past = quorate::types::Wall(instances[0].node.env().clock.wall().0 - 8000);
+        let past = quorate::protocol::types::Wall(instances[0].node.env().clock.wall().0 - 8000);
         let expired = WriteRequest::put(id("store", "expired"), "value".to_owned()).with_expiry(past);
         instances[0].node.submit(expired).await.map_err(|error| error.to_string())?;
         fleet.time.sleep(2 * SECOND).await;

@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use prost::Message as _;
-use quorate::env::BoxFuture;
+use quorate::platform::env::BoxFuture;
+use quorate::platform::transport::RejectionCause;
+use quorate::platform::transport::messages::{Request, RequestBody};
+use quorate::platform::transport::{CallError, CallResponse, Handler, Hello, Transport};
+use quorate::protocol::types::StoreId;
 use quorate::sim::transport::SimTransport;
-use quorate::transport::handshake::HandshakeError;
-use quorate::transport::messages::{Request, RequestBody};
-use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
-use quorate::types::StoreId;
 
 /// A name without records.
 pub(super) const MISSING_NAME: &str = "peers.later.internal:7402";
@@ -115,11 +115,11 @@ impl Transport for InstanceTransport {
     ) -> BoxFuture<'static, Result<CallResponse, CallError>> {
         let addresses = match self.lookup(address) {
             Ok(addresses) => addresses,
-            Err(error) => return Box::pin(async move { Err(CallError::NotSent(error.to_string())) }),
+            Err(error) => return Box::pin(async move { Err(CallError::not_sent(error.to_string())) }),
         };
         // The simulated handshake does not notice this, as that of TCP does.
         if addresses[0] == self.address {
-            return Box::pin(async { Err(CallError::Rejected(HandshakeError::Myself.to_string())) });
+            return Box::pin(async { Err(CallError::rejected(RejectionCause::Myself, "connected to self")) });
         }
         let is_gossip = matches!(request.ask, Some(RequestBody::Gossip(_)));
         let request_bytes = request.encoded_len();

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use quorate::env::unstable::{NO_REJOIN, REMOVE_DESPITE_RISK, STOP_WITHOUT_LEAVING};
 use quorate::kv::admin::NodeView as _;
+use quorate::platform::env::unstable::{NO_REJOIN, REMOVE_DESPITE_RISK, STOP_WITHOUT_LEAVING};
 use quorate::sim::net::CrashKind;
 
 use super::checks::{accept_loss, check_caches, check_unmarked, write_keys};

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::Entropy;
 use quorate::kv::Update;
 use quorate::kv::admin::NodeView as _;
+use quorate::listing::ListOptions;
+use quorate::options::{Lifetime, ReadOptions, WriteOptions, WriteRequest};
+use quorate::platform::env::Entropy;
 use quorate::transactions::TransactionRequest;
-use quorate::{Error, ErrorCode, Kv, Level, Lifetime, ListOptions, Outcome, ReadOptions, WriteOptions, WriteRequest};
+use quorate::{Error, ErrorCode, Kv, Level, Outcome};
 use serde_json::{Value, json};
 
 use crate::sweep::{pick, up_to};

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use quorate::Error;
 use quorate::errors::ErrorReason;
+use quorate::options::{WriteOptions, WriteRequest};
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
-use quorate::{Error, WriteOptions, WriteRequest};
 use serde_json::json;
 
 use crate::harness::{SECOND, sim};

@@ -5,9 +5,9 @@ mod clock_steps;
 mod routine;
 
 use quorate::Level;
-use quorate::env::Entropy;
+use quorate::platform::env::Entropy;
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::Setup;
-use quorate::transport::messages::RequestBody;
 use serde_json::{Value, json};
 
 use self::clients::Clients;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::Level;
-use quorate::env::Entropy;
 use quorate::kv::admin::layouts::{CommitRequest, LayoutAdmin as _, PlanRequest};
 use quorate::kv::admin::{DrainAdmin as _, NodeView as _};
+use quorate::platform::env::Entropy;
 use quorate::sim::cluster::Setup;
 use serde_json::{Value, json};
 

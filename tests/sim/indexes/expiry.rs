@@ -1,9 +1,10 @@
 //! An index deletes the entries of expired values, and no wrong clock makes it lack a live one.
 
-use quorate::env::unstable as bugs;
+use quorate::Level;
 use quorate::indexes::IndexSpec;
 use quorate::kv::admin::{WorkerAdmin as _, WorkerCommand};
-use quorate::{Level, Lifetime, WriteOptions};
+use quorate::options::{Lifetime, WriteOptions};
+use quorate::platform::env::unstable as bugs;
 
 use super::progress::stored_entries;
 use super::{BUCKET, create, first_page, setup};

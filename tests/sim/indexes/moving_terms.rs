@@ -3,10 +3,10 @@
 use std::cell::Cell;
 
 use futures_util::future::join_all;
-use quorate::WriteOptions;
-use quorate::env::Entropy;
-use quorate::env::unstable as bugs;
 use quorate::indexes::IndexSpec;
+use quorate::options::WriteOptions;
+use quorate::platform::env::Entropy;
+use quorate::platform::env::unstable as bugs;
 use serde_json::json;
 
 use super::{BUCKET, create, first_page, setup};

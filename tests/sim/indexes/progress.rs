@@ -7,10 +7,11 @@ use std::time::Duration;
 use quorate::indexes::{BuildState, IndexKv as _, IndexQuery, IndexSpec, IndexStatus};
 use quorate::kv::admin::{NodeView as _, WorkerAdmin as _, WorkerCommand};
 use quorate::listing::{ListOptions, ListRange};
+use quorate::options::WriteOptions;
+use quorate::platform::storage::Keyspace;
 use quorate::sim::cluster::Setup;
 use quorate::sim::net::CrashKind;
-use quorate::storage::Keyspace;
-use quorate::{ErrorCode, Level, WriteOptions};
+use quorate::{ErrorCode, Level};
 use serde_json::json;
 
 use super::{BUCKET, bucket, create};

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use quorate::env::Entropy;
 use quorate::indexes::{IndexQuery, IndexSpec};
 use quorate::listing::{ListOptions, ListRange, RangeKey};
+use quorate::options::{Lifetime, ReadOptions, WriteOptions};
+use quorate::platform::env::Entropy;
 use quorate::sim::cluster::Setup;
-use quorate::{Key, Kv, Level, Lifetime, ObjectId, ReadOptions, WriteOptions};
+use quorate::{Key, Kv, Level, ObjectId};
 use serde_json::{Value, json};
 
 use super::{BUCKET, bucket, create};

@@ -11,13 +11,13 @@ use std::time::Duration;
 use prost::Message as _;
 use quorate::kv::admin::{WorkerAdmin as _, WorkerCommand};
 use quorate::node::NodeConfig;
-use quorate::ring::report::PlacementReport;
-use quorate::ring::{Layout, Member, planner};
+use quorate::platform::transport::frame::HEADER_LEN;
+use quorate::platform::transport::messages::{Request, RequestBody};
+use quorate::protocol::ring::report::PlacementReport;
+use quorate::protocol::ring::{Layout, Member, planner};
+use quorate::protocol::types::PartitionId;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::time::{self, SimTime};
-use quorate::transport::frame::HEADER_LEN;
-use quorate::transport::messages::{Request, RequestBody};
-use quorate::types::PartitionId;
 use serde_json::json;
 
 use crate::harness::start_cluster;

@@ -2,14 +2,14 @@
 
 use std::sync::{Arc, Mutex};
 
-use quorate::env::unstable;
+use quorate::options::{Lifetime, WriteOptions, WriteRequest};
+use quorate::platform::env::unstable;
+use quorate::platform::transport::CallError;
+use quorate::platform::transport::messages::RequestBody;
+use quorate::platform::transport::messages::gc::GcRequestStep;
 use quorate::sim::cluster::Setup;
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::SimTime;
-use quorate::transport::CallError;
-use quorate::transport::messages::RequestBody;
-use quorate::transport::messages::gc::GcRequestStep;
-use quorate::{Lifetime, WriteOptions, WriteRequest};
 use serde_json::json;
 
 use super::{BUCKET, id};

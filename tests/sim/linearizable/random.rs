@@ -5,16 +5,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::{Entropy, Tasks, bugs, rare_paths};
+use quorate::Version;
+use quorate::options::{Lifetime, ReadOptions, WriteOptions, WriteRequest};
+use quorate::platform::env::{Entropy, Tasks, bugs, rare_paths};
+use quorate::platform::storage::Durability;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::drive::{Options, RunScenario};
 use quorate::sim::faults::{Schedule, SimFaultKind};
 use quorate::sim::layouts::{ChurnFocus, churn};
 use quorate::sim::net::CrashKind;
 use quorate::sim::rollbacks::RollbackLog;
-use quorate::storage::Durability;
-use quorate::{Bucket, Condition, Error, ErrorCode, Kv, Lifetime, Outcome, ReadOptions, SiblingView};
-use quorate::{Version, WriteOptions, WriteRequest};
+use quorate::{Bucket, Condition, Error, ErrorCode, Kv, Outcome, SiblingView};
 use serde_json::json;
 
 use super::check::{self, Call, Request, Response};

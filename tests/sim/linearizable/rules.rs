@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate::Version;
+use quorate::dynamo::replica::Reserve;
 use quorate::kv::admin::BucketAdmin as _;
-use quorate::replica::Reserve;
+use quorate::listing::ListOptions;
+use quorate::options::{Lifetime, ReadOptions, WriteOptions, WriteRequest};
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::faults::SimFault;
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::RequestBody;
-use quorate::{Bucket, Condition, Error, ErrorCode, Level, Lifetime, ListOptions, Outcome, ReadOptions};
-use quorate::{Version, WriteOptions, WriteRequest};
+use quorate::{Bucket, Condition, Error, ErrorCode, Level, Outcome};
 use serde_json::json;
 
 use super::{BUCKET, id};

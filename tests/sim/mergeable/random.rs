@@ -10,18 +10,19 @@ use std::ops::Bound::Unbounded;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::{Entropy, Tasks, bugs};
 use quorate::kv::Update;
 use quorate::kv::admin::{WorkerAdmin as _, WorkerCommand};
 use quorate::node::Node;
+use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
+use quorate::platform::env::{Entropy, Tasks, bugs};
+use quorate::platform::storage::{Durability, Keyspace};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::drive::{Options, RunScenario};
 use quorate::sim::faults::{Schedule, SimFaultKind};
 use quorate::sim::layouts::{ChurnFocus, churn, settled};
 use quorate::sim::net::CrashKind;
 use quorate::sim::rollbacks::RollbackLog;
-use quorate::storage::{Durability, Keyspace};
-use quorate::{Bucket, Level, ObjectId, Outcome, ReadOptions, WriteOptions, WriteRequest};
+use quorate::{Bucket, Level, ObjectId, Outcome};
 use serde_json::{Value, json};
 
 use super::{have_converged, json_of};

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use quorate::kv::Update;
+use quorate::options::{Lifetime, ReadOptions, WriteOptions, WriteRequest};
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::RequestBody;
-use quorate::{Error, Level, Lifetime, ObjectId, Outcome, ReadOptions, WriteOptions, WriteRequest};
+use quorate::{Error, Level, ObjectId, Outcome};
 use serde_json::{Value, json};
 
 use super::{have_converged, json_of};
@@ -146,14 +147,14 @@ async fn value_after_missed_ttl(time: SimTime, bug: Bug) -> Value {
 #[cfg(feature = "unstable")]
 fn update_that_missed_a_ttl_does_not_cancel_it() {
     assert_eq!(sim(1, |time| value_after_missed_ttl(time, None)), Value::Null);
-    let bug = Some(quorate::env::unstable::KEEP_UNSEEN_VERSIONS);
+    let bug = Some(quorate::platform::env::unstable::KEEP_UNSEEN_VERSIONS);
     assert_eq!(sim(1, |time| value_after_missed_ttl(time, bug)), json!(111));
 }
 
 #[test]
 #[cfg(feature = "unstable")]
 fn expired_key_is_not_restarted_without_a_read_at_the_level_of_the_update() {
-    for bug in [None, Some(quorate::env::unstable::WRITE_AFTER_FAILED_READ)] {
+    for bug in [None, Some(quorate::platform::env::unstable::WRITE_AFTER_FAILED_READ)] {
         sim(1, |time| async move {
             let (world, [first, _, third, _]) = start(time, "counter", bug).await;
             let ttl = |w, seconds: u32| WriteOptions { ttl: Lifetime::For(seconds * SECOND), ..at(w) };

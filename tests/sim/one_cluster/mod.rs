@@ -3,7 +3,7 @@
 mod replaced;
 mod told;
 
-use quorate::cluster::JoinState;
+use quorate::dynamo::cluster::JoinState;
 use quorate::kv::admin::NodeView as _;
 use quorate::kv::{Error, ReadOptions, WriteOptions};
 use quorate::sim::cluster::{Cluster, Setup};

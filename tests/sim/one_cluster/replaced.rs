@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate::cluster::JoinState;
+use quorate::dynamo::cluster::JoinState;
 use quorate::kv::admin::NodeView as _;
 use quorate::kv::{ErrorCode, Outcome};
 use quorate::sim::cluster::Cluster;

@@ -5,9 +5,10 @@ use std::ops::Range;
 use futures_util::future::{join, join_all};
 use quorate::kv::ErrorReason;
 use quorate::listing::{ListOptions, ListRange};
+use quorate::options::{Lifetime, ReadOptions, WriteOptions, WriteRequest};
 use quorate::sim::Batcher;
-use quorate::{ContextToken, Kv, WriteOptions, WriteRequest};
-use quorate::{Error, ErrorCode, Level, Lifetime, Outcome, ReadAnswer, ReadOptions, SiblingView};
+use quorate::{ContextToken, Kv};
+use quorate::{Error, ErrorCode, Level, Outcome, ReadAnswer, SiblingView};
 
 use super::coverage::Event;
 use super::history::{Call, Reach, Read, Source, Write};

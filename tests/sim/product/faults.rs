@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join3;
-use quorate::env::{Entropy, Tasks};
 use quorate::node::Config;
+use quorate::platform::env::{Entropy, Tasks};
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::faults::{SimFault, SimFaultKind};
 use quorate::sim::layouts::{ChurnFocus, churn};
@@ -13,7 +14,6 @@ use quorate::sim::net::{CrashKind, Link};
 use quorate::sim::rare;
 use quorate::sim::rollbacks::RollbackLog;
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::RequestBody;
 
 use super::check::Assumptions;
 use super::coverage::Event;

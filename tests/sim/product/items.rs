@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use quorate::kv::Update;
-use quorate::{ObjectId, SiblingView, WriteRequest};
+use quorate::options::WriteRequest;
+use quorate::{ObjectId, SiblingView};
 use serde_json::{Value, json};
 
 use super::plan::Kind;

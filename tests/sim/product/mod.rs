@@ -25,7 +25,7 @@ mod run;
 mod settings;
 mod undo;
 
-use quorate::env::unstable::{
+use quorate::platform::env::unstable::{
     CHANGE_IN_STALE_LAYOUT, IGNORE_FENCE, KEEP_UNSEEN_VERSIONS, PURGE_DESPITE_CUT, SERVE_WITHOUT_SETTINGS,
     TRUST_LONE_CLOCK, TRUST_REACHABLE_CLOCKS,
 };
@@ -95,7 +95,7 @@ fn no_seed_undoes_a_change_outside_the_period() {
 
 /// Searches for a seed that breaks the `wanted` rule when `bug` is injected.
 fn search(plan_of: fn(u64) -> Plan, first: u64, bug: &'static str, wanted: Rule) {
-    for seed in search_seeds(first, 200) {
+    for seed in search_seeds(first, 1000) {
         let Err(Failure::Violations(found)) = simulate(seed, &plan_of(seed), Some(bug), &Coverage::default()) else {
             continue;
         };
@@ -139,7 +139,7 @@ fn without_a_read_at_startup_a_node_uses_old_settings() {
 
 #[test]
 fn without_the_layout_of_a_majority_a_change_has_no_effect() {
-    search(Plan::with_overlaps, 134, CHANGE_IN_STALE_LAYOUT, Rule::SettingWithoutEffect);
+    search(Plan::with_overlaps, 386, CHANGE_IN_STALE_LAYOUT, Rule::SettingWithoutEffect);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::env::Entropy;
+use quorate::platform::env::Entropy;
 use quorate::sim::faults::{Event, SimFault};
 use quorate::sim::net::CrashKind;
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use quorate::Bucket;
-use quorate::env::Entropy;
+use quorate::platform::env::Entropy;
 use quorate::sim::faults::{Profile, Schedule, SimFaultKind};
 
 use super::fleet::{FleetFault, FleetPlan};

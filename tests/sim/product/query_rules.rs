@@ -1,9 +1,9 @@
 //! The checker fails without each rule of a query. Three rules matter only in states that need a script.
 
-use quorate::WriteOptions;
-use quorate::env::Entropy;
-use quorate::env::unstable as bugs;
 use quorate::kv::admin::{WorkerAdmin as _, WorkerCommand};
+use quorate::options::WriteOptions;
+use quorate::platform::env::Entropy;
+use quorate::platform::env::unstable as bugs;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use serde_json::json;
 

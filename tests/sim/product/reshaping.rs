@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quorate::kv::admin::layouts::{CommitRequest, LabelsRequest, LayoutAdmin as _, PlanRequest};
-use quorate::ring::Layout;
+use quorate::protocol::ring::Layout;
 use quorate::sim::net::CrashKind;
 
 use super::coverage::Event;

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use quorate::kv::admin::{BucketAdmin as _, NodeView as _};
+use quorate::options::WriteOptions;
 use quorate::sim::layouts::settled;
-use quorate::{Bucket, Error, Level, WriteOptions};
+use quorate::{Bucket, Error, Level};
 use serde_json::json;
 
 use super::clients::{self, Consistency, KEYS, Route};

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use quorate::env::Entropy;
 use quorate::kv::admin::{BucketAdmin as _, BucketView};
+use quorate::platform::env::Entropy;
 use quorate::sim::cluster::Cluster;
 use quorate::{Error, ErrorCode, Kv, Node, ObjectId, Outcome};
 
@@ -130,7 +130,7 @@ impl<'a> BucketRun<'a> {
                 };
                 // A request that outlives its process has no client.
                 let is_running =
-                    cluster.node(call.machine).is_some_and(|now| Arc::ptr_eq(now.metrics(), node.metrics()));
+                    cluster.node(call.machine).is_some_and(|now| Arc::ptr_eq(&now.metrics(), &node.metrics()));
                 if is_running { result } else { no_response(Outcome::Unknown) }
             }
         };

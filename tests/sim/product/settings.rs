@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::kv::admin::{BucketAdmin as _, Precondition, PurgeOptions};
+use quorate::options::WriteOptions;
 use quorate::sim::faults::SimFault;
 use quorate::sim::time::START;
-use quorate::{Level, Outcome, WriteOptions};
+use quorate::{Level, Outcome};
 use serde_json::json;
 
 use super::check::{Rule, Violation};

@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::cli::unstable::{MemoryArchive, UndoOptions};
-use quorate::env::{Entropy, Env};
 use quorate::kv::admin::{BucketAdmin as _, Precondition, PurgeOptions};
+use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
+use quorate::platform::env::{Entropy, Env};
+use quorate::platform::storage::memory::MemoryStorage;
+use quorate::protocol::types::Wall;
 use quorate::sim::time::SimClock;
-use quorate::storage::memory::MemoryStorage;
-use quorate::types::Wall;
-use quorate::{Bucket, Error, Kv, Node, Outcome, ReadOptions, Value, WriteOptions, WriteRequest};
+use quorate::{Bucket, Error, Kv, Node, Outcome, Value};
 use serde_json::json;
 
 use super::coverage::Event;
@@ -100,7 +101,7 @@ impl Archived<'_> {
         let (kv, node) = cluster.kv(machine).zip(cluster.node(machine)).ok_or(Outcome::NotApplied)?;
         let result = self.env.timeout(5 * SECOND, Box::pin(request(kv, node.clone()))).await;
 
-        let is_running = cluster.node(machine).is_some_and(|now| Arc::ptr_eq(now.metrics(), node.metrics()));
+        let is_running = cluster.node(machine).is_some_and(|now| Arc::ptr_eq(&now.metrics(), &node.metrics()));
         match result {
             Ok(result) if is_running => result.map_err(|error| error.outcome),
             _ => Err(Outcome::Unknown),

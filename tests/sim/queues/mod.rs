@@ -10,9 +10,9 @@ mod waiters;
 
 use std::time::Duration;
 
-use quorate::env::Entropy;
 use quorate::node::unstable::{RedisPort, redis_port};
 use quorate::options::RedisOptions;
+use quorate::platform::env::Entropy;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::net::{CrashKind, Link};
 use quorate::{Bucket, Kv};

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use quorate::env::unstable;
+use quorate::platform::env::unstable;
 
 use super::{Fault, NODES, World, check_detected, check_seeds, run};
 use crate::harness::SECOND;

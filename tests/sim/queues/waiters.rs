@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::unstable;
+use quorate::platform::env::unstable;
 
 use super::{Fault, NODES, World, check_detected, check_seeds, run};
 use crate::harness::SECOND;

@@ -8,15 +8,15 @@ mod rules;
 use std::ops::Range;
 use std::time::Duration;
 
-use quorate::env::Entropy;
 use quorate::kv::WriteOptions;
 use quorate::kv::admin::NodeView as _;
 use quorate::kv::admin::layouts::LayoutAdmin as _;
 use quorate::node::Config;
+use quorate::platform::env::Entropy;
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::RequestBody;
 
 use crate::harness::{SECOND, id, machine, sim, start_cluster};
 use crate::link_faults::{LinkFault, LinkFaultKind};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quorate::env::unstable::{DECIDE_ON_OWN_VIEW, GIVE_DESPITE_BROKEN_LINK, JOINERS_VOTE};
 use quorate::kv::admin::NodeView as _;
 use quorate::kv::admin::layouts::{AbortRequest, ForceRequest, LayoutAdmin as _, SkipRequest};
-use quorate::transport::messages::RequestBody;
+use quorate::platform::env::unstable::{DECIDE_ON_OWN_VIEW, GIVE_DESPITE_BROKEN_LINK, JOINERS_VOTE};
+use quorate::platform::transport::messages::RequestBody;
 use serde_json::json;
 
 use super::{Fault, Onset, Plan, Run};
@@ -148,20 +148,17 @@ fn aborted_joiner_does_not_count_and_does_not_admit_itself() {
     });
 }
 
-/// With the bug the layout records no release, as when the member that is down was not upgraded.
 #[test]
 fn join_ends_beside_a_member_that_has_been_down_since_all_restarted() {
-    for bug in [None, Some(JOINERS_VOTE)] {
-        sim(1, |time| async move {
-            let run = Box::pin(Run::start(time, 1, plan(3, 1, 4), bug)).await;
-            (0..3).for_each(|machine| run.world.kill(machine));
-            run.world.revive(0).await;
-            run.start_nodes([1, 3].into_iter()).await;
-            let is_ready_owner = |machine| run.check_node(machine, run.version()).is_ok();
-            let has_ended = || [0, 1, 3].into_iter().all(is_ready_owner);
-            assert!(run.world.cluster.until(60 * SECOND, has_ended).await, "{:?}", run.check_node(3, run.version()));
-        });
-    }
+    sim(1, |time| async move {
+        let run = Box::pin(Run::start(time, 1, plan(3, 1, 4), None)).await;
+        (0..3).for_each(|machine| run.world.kill(machine));
+        run.world.revive(0).await;
+        run.start_nodes([1, 3].into_iter()).await;
+        let is_ready_owner = |machine| run.check_node(machine, run.version()).is_ok();
+        let has_ended = || [0, 1, 3].into_iter().all(is_ready_owner);
+        assert!(run.world.cluster.until(60 * SECOND, has_ended).await, "{:?}", run.check_node(3, run.version()));
+    });
 }
 
 #[test]

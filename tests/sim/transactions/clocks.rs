@@ -1,8 +1,8 @@
 //! One wrong clock does not make a receipt or a value expire early.
 
 use quorate::kv::Lifetime;
+use quorate::options::{ReadOptions, WriteOptions};
 use quorate::transactions::TransactionRequest;
-use quorate::{ReadOptions, WriteOptions};
 
 use super::progress::{id, start};
 use super::{account, number, request};

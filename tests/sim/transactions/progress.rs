@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
-use quorate::{Bucket, Level, ObjectId, ReadOptions, WriteOptions, WriteRequest};
+use quorate::{Bucket, Level, ObjectId};
 use serde_json::json;
 
 use super::{ACCOUNTS, BUCKET, account, balances, request, transfer};

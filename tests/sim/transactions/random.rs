@@ -4,16 +4,17 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::{Entropy, Tasks, rare_paths, unstable};
+use quorate::options::{Lifetime, ReadOptions, WriteRequest};
+use quorate::platform::env::{Entropy, Tasks, rare_paths, unstable};
+use quorate::platform::storage::Durability;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::drive::{Options, RunScenario};
 use quorate::sim::faults::{Schedule, SimFaultKind};
 use quorate::sim::layouts::{ChurnFocus, churn};
 use quorate::sim::net::CrashKind;
 use quorate::sim::rollbacks::RollbackLog;
-use quorate::storage::Durability;
 use quorate::transactions::{KeyOperation, TransactionAnswer, TransactionRequest};
-use quorate::{Bucket, Error, ErrorCode, Key, Lifetime, ObjectId, Outcome, ReadOptions, WriteRequest};
+use quorate::{Bucket, Error, ErrorCode, Key, ObjectId, Outcome};
 use serde_json::json;
 
 use super::check::{self, Call};

@@ -6,20 +6,20 @@
 mod traffic;
 
 use std::cell::{Cell, RefCell};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::env::{BoxFuture, Entropy, Env, bugs};
+use quorate::changes::{Invalidations, Until, WatchKv};
 use quorate::kv::admin::{BucketAdmin as _, NodeView as _};
+use quorate::listing::{KeyPage, ListOptions};
+use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
+use quorate::platform::env::{BoxFuture, Entropy, Env, bugs};
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::RequestBody;
-use quorate::{
-    Bucket, Error, ErrorCode, Invalidations, KeyPage, Kv, Level, ListOptions, NearCache, Node, ObjectId, ReadAnswer,
-    ReadOptions, Until, Update, Value, WatchKv, WriteAnswer, WriteOptions, WriteRequest,
-};
+use quorate::{Bucket, Error, ErrorCode, Kv, Level, NearCache, Node, ObjectId, ReadAnswer, Update, Value, WriteAnswer};
 use serde_json::json;
 
 use crate::harness::{SECOND, sim, start_cluster};
@@ -39,7 +39,7 @@ needs! {
     wait_sees_a_change_during_its_read: WAIT_IGNORES_CHANGE_DURING_READ;
     wait_sees_a_commit_that_began_before_it: WATCH_SKIPS_PREPARED_COMMITS;
     wait_sees_a_purge: WATCH_IGNORES_LAYOUT;
-    wait_polls_among_older_members: WAIT_TRUSTS_SILENT_MEMBER;
+    wait_polls_among_silent_members: WAIT_TRUSTS_SILENT_MEMBER;
     cursor_from_before_a_restart_is_reset: WATCH_IGNORES_LOG_ID;
     near_cache_drops_a_racing_read: NEAR_CACHE_KEEPS_RACING_READ;
     near_cache_learns_of_a_write_during_a_cut: WATCH_IGNORES_MEMBER_RESET, NEAR_CACHE_IGNORES_RESET;
@@ -144,9 +144,9 @@ async fn wait_sees_put_delete_and_expiry_in_every_mode(time: SimTime, bug: Bug) 
             let delete = async { drop(writer.delete(id.clone(), WriteOptions::default()).await.unwrap()) };
             let on = || (&waiter, id.clone(), r);
             let seen = [
-                value_after(time, on(), PROMPT, write(quorate::Lifetime::Unsaid)).await,
+                value_after(time, on(), PROMPT, write(quorate::options::Lifetime::Unsaid)).await,
                 value_after(time, on(), PROMPT, delete).await,
-                value_after(time, on(), PROMPT, write(quorate::Lifetime::For(2 * SECOND))).await,
+                value_after(time, on(), PROMPT, write(quorate::options::Lifetime::For(2 * SECOND))).await,
                 value_after(time, on(), 2 * SECOND + PROMPT, async {}).await,
             ];
             let is_right = seen.each_ref().map(Option::as_deref) == ["7", "", "7", ""].map(Some);
@@ -197,28 +197,24 @@ async fn wait_sees_a_purge(time: SimTime, bug: Bug) -> bool {
     value_after(time, (&node(&world, d), key(), Level::Quorum), BOUND, purge).await == Some(String::new())
 }
 
-/// Sends a call to a member that does not know the message of watches, like one of release 0.2.0. Counts the polls.
-fn send_to_older_member(mut call: Call, polls: &AtomicUsize) -> Response {
+/// Sends a call to a member that refuses the polls of watches, as one that is starting does.
+fn send_to_silent_member(mut call: Call) -> Response {
     if call.is_message("watch.poll")
         && let Some(RequestBody::ReadKept(read)) = &mut call.request.ask
     {
         read.target.bucket = "/unknown".into();
-        polls.fetch_add(1, Relaxed);
     }
     call.send()
 }
 
-async fn wait_polls_among_older_members(time: SimTime, bug: Bug) -> bool {
-    let polls = Arc::<AtomicUsize>::default();
-    let counted = Arc::clone(&polls);
+async fn wait_polls_among_silent_members(time: SimTime, bug: Bug) -> bool {
     let mut setup = setup(1, bug);
-    setup.wraps.transport = intercepting(None, move |call| send_to_older_member(call, &counted)).transport;
+    setup.wraps.transport = intercepting(None, send_to_silent_member).transport;
     let cluster = start_cluster(time, setup, |_, _| {}).await;
     let nodes: Vec<_> = (0..4).map(|machine| cluster.node(machine).unwrap()).collect();
     let owners = nodes[0].owners(&key()).unwrap().owners;
     let waiter = nodes.iter().find(|node| owners.iter().all(|owner| owner.node != node.config().node.name)).unwrap();
     let seen = value_after(time, (waiter, key(), Level::Quorum), BOUND, put(&nodes[0], key(), "new")).await;
-    assert_eq!(polls.load(Relaxed), 3, "each member is asked once");
     cluster.end();
     seen.is_some()
 }

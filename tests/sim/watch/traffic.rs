@@ -7,15 +7,16 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate::changes::{Until, WatchKv as _};
+use quorate::options::ReadOptions;
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
-use quorate::transport::messages::RequestBody;
-use quorate::{Key, Level, ReadOptions, Until, WatchKv as _};
+use quorate::{Key, Level};
 use serde_json::json;
 
-use super::{BOUND, FOREVER, PROMPT, cached, four_nodes, key, near_cache, node, put, setup, store, value_after};
+use super::{BOUND, FOREVER, PROMPT, cached, four_nodes, key, near_cache, node, put, store, value_after};
 use crate::harness::{SECOND, sim};
-use crate::older_fields::with_older_fields;
 use crate::sweep::quick_or_full;
 use crate::world::{World, id, is_message};
 
@@ -208,18 +209,6 @@ fn wait_for_a_further_key_is_prompt_only_if_it_ends_the_open_polls() {
             assert_eq!(later_waits_end_promptly(&world).await, ends_polls);
         });
     }
-}
-
-#[test]
-fn members_that_ignore_filters_and_batches_still_report_every_change() {
-    sim(1, async |time| {
-        let world = World::of(time, Setup { wraps: with_older_fields(), ..setup(1, None) }).await;
-        world.configure("b", store()).await;
-        assert!(later_waits_end_promptly(&world).await);
-        let machines = [0, 1, 2, 3];
-        let (_, received) = beside_near_caches(&world, &machines, write_evenly(&world, &machines, 50)).await;
-        assert_eq!(received.len(), 4 * 50);
-    });
 }
 
 #[test]

@@ -7,25 +7,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use quorate::cluster::JoinState;
-use quorate::env::{Buggify, Entropy, Env};
-use quorate::http::{Api, RequestLimits, ServeLimits, client_router, serve};
+use quorate::dynamo::cluster::JoinState;
+use quorate::dynamo::replica;
 use quorate::kv::admin::NodeView as _;
 use quorate::node::{ClusterConfig, Config, Node, NodeConfig};
-use quorate::replica;
-use quorate::ring::Grid;
+use quorate::platform::env::{Buggify, Entropy, Env};
+use quorate::platform::storage::Durability;
+use quorate::platform::transport::Transport;
+use quorate::platform::transport::counters::Counters;
+use quorate::platform::transport::faults::{FaultyTransport, LinkFault};
+use quorate::platform::transport::handshake::Secrets;
+use quorate::platform::transport::tcp::{LinkEvent, TcpConfig, TcpTransport};
+use quorate::protocol::ring::Grid;
+use quorate::protocol::types::Incarnation;
+use quorate::server::http::{Api, Connections, RequestLimits, ServeLimits, client_router, serve};
 use quorate::sim::cluster::SECRET;
 use quorate::sim::disk::SimDisk;
 use quorate::sim::net::CrashKind;
 use quorate::sim::rare;
 use quorate::sim::tally::SimStats;
-use quorate::storage::Durability;
-use quorate::transport::Transport;
-use quorate::transport::counters::Counters;
-use quorate::transport::faults::{FaultyTransport, LinkFault};
-use quorate::transport::handshake::Secrets;
-use quorate::transport::tcp::{LinkEvent, TcpConfig, TcpTransport};
-use quorate::types::Incarnation;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -200,7 +200,7 @@ impl Cluster {
         let transport = injected_bugs::wrap_transport(bug, Arc::clone(&faults) as Arc<dyn Transport>, &env);
         let node = Node::start_on(env.clone(), config, storage, transport).await?;
         let listener = SimListener::bind(&format!("0.0.0.0:{}", http::PORT), Arc::clone(&self.world)).await?;
-        let (kv, view, metrics) = (Arc::new(node.clone()), Arc::new(node.clone()), Arc::clone(node.metrics()));
+        let (kv, view, metrics) = (Arc::new(node.clone()), Arc::new(node.clone()), node.metrics());
         let api = Arc::new(Api::new(kv, view, Arc::clone(&metrics), env.clone(), RequestLimits::default()));
         let (orders, mut taken) = mpsc::unbounded_channel();
         let alive =
@@ -208,7 +208,8 @@ impl Cluster {
         machine.state().process = Some(alive);
         let stop = CancellationToken::new();
         let limits = ServeLimits { drain: DRAIN, ..ServeLimits::default() };
-        let served = serve(listener, client_router(api), limits, env.clone(), metrics, stop.clone());
+        let served =
+            serve(listener, client_router(api), Connections::new(), limits, env.clone(), metrics, stop.clone());
         let (obeying, signal) = (node.clone(), stop.clone());
         env.tasks.spawn(async move {
             while let Some(order) = taken.recv().await {
@@ -275,7 +276,7 @@ impl Cluster {
 
     fn count(&self, process: &Process, incarnation: &mut Option<Incarnation>) {
         let mut tally = self.tally.lock().unwrap();
-        tally.add_process(process.node.metrics());
+        tally.add_process(&process.node.metrics());
         let now = process.node.replica().identity().incarnation();
         if incarnation.is_some_and(|before| before != now) {
             tally.incarnations += 1;

@@ -13,12 +13,12 @@ use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
-use quorate::env::{BoxFuture, Env};
 use quorate::kv::wire::{self, Envelope, EnvelopeSibling, ProblemDocument};
 use quorate::kv::{ContextToken, Counted, Error, ErrorCode, FloorToken, Kv, Outcome, ReadAnswer, ReadOptions};
 use quorate::kv::{KeyPage, ListOptions, SiblingView, Value, WriteAnswer, WriteOptions};
-use quorate::quorum::Level;
-use quorate::types::{Bucket, ObjectId};
+use quorate::platform::env::{BoxFuture, Env};
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, ObjectId};
 use turmoil::net::TcpStream;
 
 use super::coverage::Coverage;

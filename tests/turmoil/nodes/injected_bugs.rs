@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate::env::{BoxFuture, Env};
-use quorate::transport::messages::{Reply, ReplyBody, Request, RequestBody, WriteAck};
-use quorate::transport::{CallError, CallResponse, Handler, Hello, Transport};
-use quorate::types::StoreId;
+use quorate::platform::env::{BoxFuture, Env};
+use quorate::platform::transport::messages::{Reply, ReplyBody, Request, RequestBody, WriteAck};
+use quorate::platform::transport::{CallError, CallResponse, Handler, Hello, Transport};
+use quorate::protocol::types::StoreId;
 
 /// A deliberate replication bug.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

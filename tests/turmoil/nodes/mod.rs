@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use quorate::platform::storage::Durability;
 use quorate::sim::faults::SimFaultKind;
-use quorate::storage::Durability;
 
 use crate::children::{self, Job, Outcome};
 use crate::harness::Test;

@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::env::Entropy;
+use quorate::platform::env::Entropy;
+use quorate::platform::transport::faults::LinkFault as MessageFault;
 use quorate::sim::faults::SimFault;
 use quorate::sim::net::{CrashKind, Link};
-use quorate::transport::faults::LinkFault as MessageFault;
 use turmoil::Sim;
 
 use super::cluster::{Cluster, host, peer_address};

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use quorate::env::Entropy;
+use quorate::platform::env::Entropy;
+use quorate::platform::storage::Durability;
 use quorate::sim::drive::confine_data_loss_to_first_node;
 use quorate::sim::faults::{Profile, Schedule, SimFault, SimFaultKind};
 use quorate::sim::net::CrashKind;
-use quorate::storage::Durability;
 
 use super::cluster::derive_seed;
 use super::injected_bugs::InjectedBug;

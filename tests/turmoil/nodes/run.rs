@@ -10,9 +10,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::env::{Buggify, Entropy, Env};
 use quorate::kv::{ReadOptions, WriteOptions};
-use quorate::quorum::Level;
+use quorate::platform::env::{Buggify, Entropy, Env};
+use quorate::platform::storage::Durability;
+use quorate::protocol::quorum::Level;
+use quorate::protocol::types::{Bucket, Key, ObjectId};
 use quorate::sim::check::Violation;
 use quorate::sim::cluster::TokenDecoder;
 use quorate::sim::drive::loses_flushed_data;
@@ -20,8 +22,6 @@ use quorate::sim::faults::Schedule;
 use quorate::sim::history::Recorder;
 use quorate::sim::net::CrashKind;
 use quorate::sim::workload::{self, Action, Plan, Runner, Step};
-use quorate::storage::Durability;
-use quorate::types::{Bucket, Key, ObjectId};
 use tokio::sync::watch;
 use turmoil::Sim;
 

@@ -13,7 +13,7 @@ use super::segment::{self, Header, if_intact};
 use super::{ArchiveError, Catalog, Chain, Omitted};
 use crate::cli::backup::{BackupError, Repository};
 use crate::kv::admin::archives::Stall;
-use crate::kv::{ChangeCursor, ChangeOptions, ChangePage, Coverage, ErrorCode, ErrorReason, Kv, MAX_PAGE_KEYS};
+use crate::kv::{ChangeCursor, ChangeOptions, ChangePage, Coverage, ErrorReason, Kv, MAX_PAGE_KEYS};
 use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
 use crate::protocol::types::{Bucket, Mono, Wall};
@@ -206,17 +206,8 @@ impl Follower {
         let page = kv.changes(self.options.bucket.clone(), options.with_prefix(self.options.prefix.clone())).await;
         self.is_at_store.store(true, Ordering::Relaxed);
         let received = self.env.clock.wall();
-        let mut page = match page {
-            Err(error) if error.code == ErrorCode::BadParameter && error.reason().is_none() => {
-                // An older release refuses the parameter `complete`, and serves a request without it.
-                let plain =
-                    ChangeOptions::default().with_cursor(ChangeCursor::now()).with_prefix(self.options.prefix.clone());
-                kv.changes(self.options.bucket.clone(), plain).await?;
-                return Err(ArchiveError::OldNode.into());
-            }
-            page => page?,
-        };
-        let coverage = page.coverage.take().ok_or(ArchiveError::OldNode)?;
+        let mut page = page?;
+        let coverage = page.coverage.take().ok_or(ArchiveError::NoCoverage)?;
         // If the clock was set during the request, take the wider period.
         let elapsed = self.env.clock.now().since(began);
         let earliest = requested.min(Wall(received.0.saturating_sub(elapsed.as_millis() as u64)));

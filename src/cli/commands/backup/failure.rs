@@ -43,7 +43,6 @@ impl From<BackupError> for Failure {
             BackupError::Cluster(error) => {
                 let failure = Self::from_read_error(error);
                 let next = match error.code {
-                    ErrorCode::NotYet => "a backup needs release 0.4.0 or later on every member",
                     ErrorCode::NotKnown | ErrorCode::NotServing => {
                         "check `quorate status`, then run the command again; it keeps the files that it has uploaded"
                     }
@@ -81,7 +80,7 @@ const fn advice_for(error: &ArchiveError) -> (Exit, &'static str) {
         ArchiveError::NewerFormat(_) => (Exit::Failed, "use the release that the follower runs"),
         ArchiveError::OtherPrefix(_) => (Exit::Usage, "use one URL for each prefix"),
         ArchiveError::Omitted(_) => (Exit::Failed, "protect those keys with `quorate backup create`"),
-        ArchiveError::OldNode => (Exit::Failed, "upgrade the nodes to release 0.7.0 or later"),
+        ArchiveError::NoCoverage => (Exit::Failed, "check that --endpoint is a node's client address"),
         ArchiveError::ClockSkew(_) => (Exit::Failed, "correct the clock"),
     }
 }

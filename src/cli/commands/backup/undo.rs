@@ -165,7 +165,7 @@ async fn own_chains(
 
     let options = ChangeOptions { complete: true, ..ChangeOptions::default().with_cursor(ChangeCursor::now()) };
     let page = client.changes(bucket.clone(), options).await.map_err(BackupError::Cluster)?;
-    let cluster = page.coverage.ok_or(ArchiveError::OldNode)?.cluster;
+    let cluster = page.coverage.ok_or(ArchiveError::NoCoverage)?.cluster;
     catalog.chains.retain(|chain| chain.name.cluster == cluster);
     if catalog.chains.is_empty() {
         return Err(other_bucket_failure(format!(

@@ -104,19 +104,7 @@ fn change_failure(error: &Error) -> Failure {
 async fn list(args: ListArgs) -> Result<(), Failure> {
     let client = client(&args.connection)?;
     let timeout = args.connection.timeout.max(MIN_LIST_TIMEOUT);
-    let listed = match client.bucket_statistics(timeout).await {
-        // The node runs an older release.
-        Err(error) if error.code == ErrorCode::BadParameter => client.all_buckets(timeout).await,
-        listed => listed,
-    };
-    let listed = match listed {
-        Err(error) if error.code == ErrorCode::BadParameter => {
-            note("note: this node runs an older release, which lists only configured buckets");
-            client.buckets(args.connection.timeout).await.map(Into::into)
-        }
-        listed => listed,
-    };
-    let listed = listed.map_err(Failure::from_read_error)?;
+    let listed = client.bucket_statistics(timeout).await.map_err(Failure::from_read_error)?;
     if !listed.incomplete.is_empty() {
         note(&format!("note: unconfigured buckets stored only on {} may be missing", listed.incomplete.join(", ")));
     }

@@ -12,6 +12,7 @@ use crate::kv::admin::plans::quoted;
 use crate::kv::{Error, ErrorCode};
 use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
+use crate::protocol::ring::Release;
 use crate::protocol::types::{Bucket, Key, ObjectId};
 
 /// Offset from the median clock, in seconds, above which a clock counts as unsynchronized. NTP achieves a few
@@ -214,7 +215,18 @@ fn check_versions(answered: &[(&MemberProbe, &Status)]) -> Finding {
         let each = versions.iter().map(|(version, names)| format!("{version} on {}", names.join(", ")));
         each.collect::<Vec<_>>().join("; ")
     };
+    let releases = || versions.keys().filter_map(|version| Release::parse(version));
     match versions.len() {
+        _ if releases().min() < Some(Release::PREVIOUS) && releases().max() > Some(Release::PREVIOUS) => {
+            Finding::failed(
+                "versions",
+                format!("these releases cannot work together: {}", list()),
+                format!(
+                    "bring every node to {} first, or stop all nodes and start them with {mine}",
+                    Release::PREVIOUS
+                ),
+            )
+        }
         0 => Finding::note("versions", "no member reported its version", ""),
         1 if versions.contains_key(mine) => Finding::ok("versions", format!("{mine} everywhere")),
         1 => Finding::note(
@@ -271,7 +283,7 @@ mod tests {
 
     #[test]
     fn note_fails_no_check() {
-        let findings = check_members(&[probe("n1", env!("CARGO_PKG_VERSION"), 0.0, &["join_ends_downgrade"])]);
+        let findings = check_members(&[probe("n1", env!("CARGO_PKG_VERSION"), 0.0, &["archive_omits_keys"])]);
         let finding = findings.iter().find(|finding| finding.check == "attention").unwrap();
         assert_eq!(finding.verdict, Verdict::Note);
     }
@@ -325,5 +337,15 @@ mod tests {
         assert_eq!(failed_checks(&two), ["clocks: n1 is 250 ms behind the cluster median"]);
         let versions = check_members(&two).into_iter().find(|finding| finding.check == "versions").unwrap();
         assert_eq!(versions.text, "an upgrade is in progress: 1.0.0 on n1; 1.1.0 on n2");
+    }
+
+    #[test]
+    fn versions_fail_if_they_skip_the_previous_release() {
+        let (mine, previous) = (env!("CARGO_PKG_VERSION"), format!("{}.0", Release::PREVIOUS));
+        let failures = |old: &str, new: &str| failed_checks(&[probe("n1", old, 0.0, &[]), probe("n2", new, 0.0, &[])]);
+        assert_eq!(failures(&previous, mine), [""; 0]);
+        assert_eq!(failures("0.7.0", &previous), [""; 0]);
+        let expected = format!("versions: these releases cannot work together: 0.7.0 on n1; {mine} on n2");
+        assert_eq!(failures("0.7.0", mine), [expected]);
     }
 }

@@ -36,12 +36,12 @@ pub(super) fn run_checks(server: &ServerArgs) -> Vec<Finding> {
     findings.extend(settings.ignored.iter().map(|ignored| Finding::note("configuration", ignored, "")));
     findings.extend(check_listeners(&settings));
     findings.extend(
-        [&settings.secret_file, &settings.admin_token_file, &settings.options().tls.key_file]
+        [&settings.secret_file, &settings.admin_token_file, &settings.options.tls.key_file]
             .into_iter()
             .flatten()
             .map(|path| check_secret_permissions(path)),
     );
-    if !settings.options().fleet.ephemeral {
+    if !settings.options.fleet.ephemeral {
         findings.push(check_disk(&settings.data_dir, space(&settings.data_dir), settings.config.node.disk_reserve));
     }
     findings.extend(check_open_files(settings.serve.max_connections as u64, settings.required_open_files().into()));

@@ -26,7 +26,7 @@ pub(super) fn check_listeners(settings: &Settings) -> Vec<Finding> {
     let Some(exposed) = settings.listeners().map(|(_, address)| address).find(|address| is_exposed(address)) else {
         return vec![Finding::ok("listeners", "on loopback: only this machine reaches them")];
     };
-    let has_tokens = settings.options().access.tokens_file.is_some();
+    let has_tokens = settings.options.access.tokens_file.is_some();
     let insecure = |address: &str, missing: &str, setting: &str| {
         let text =
             format!("{address} is reachable from other machines, and node.insecure allows access without a {missing}");
@@ -43,14 +43,14 @@ pub(super) fn check_listeners(settings: &Settings) -> Vec<Finding> {
         findings
             .push(Finding::ok("listeners", format!("{exposed} is reachable from other machines, and a secret is set")));
     }
-    let client_ports = std::iter::once(client_listen).chain(&settings.options().redis.listen);
+    let client_ports = std::iter::once(client_listen).chain(&settings.options.redis.listen);
     for address in client_ports.filter(|address| is_exposed(address) && !has_tokens) {
         let text = format!(
             "the client port {address} is unauthenticated: anyone who reaches it can read or purge every bucket"
         );
         findings.push(Finding::note("tokens", text, TOKENS_ADVICE));
     }
-    if !settings.options().tls.is_enabled() {
+    if !settings.options.tls.is_enabled() {
         let next = "create certificates with `quorate cert`, and set the files in [node.tls]";
         findings.push(Finding::note("tls", format!("traffic to {exposed} is in clear text"), next));
     }

@@ -15,7 +15,7 @@ use crate::protocol::types::parse;
 
 pub(in crate::cli) const IMPORT: &str = "\
 Stores each row as a JSON object, replacing the key's current value. CSV cells stay strings, except with --number and
---null. The format, delimiter, gzip and UTF-16 are detected. Bad rows and duplicate keys are reported by line and
+--null. The format, delimiter, gzip and a BOM are detected. Bad rows and duplicate keys are reported by line and
 skipped, and the exit code is then 1. Importing again creates no siblings, but overwrites any newer writes to the keys
 in the file. It replaces counters, sets and maps too. An export creates its indexes, and a bucket that has no settings,
 with the mode that it came from.
@@ -94,7 +94,7 @@ pub(super) struct FileArgs {
     /// The character between cells, or `tab`. Default: detected.
     #[arg(long, value_name = "CHAR", value_parser = delimiter)]
     pub(super) delimiter: Option<u8>,
-    /// The file's encoding, such as windows-1252. Default: UTF-8 or UTF-16.
+    /// The file's encoding, such as windows-1252. Default: UTF-8, or UTF-16 with a BOM.
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub(super) encoding: Option<&'static Encoding>,
     /// Ignore this many lines at the start.

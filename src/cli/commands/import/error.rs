@@ -20,6 +20,11 @@ pub(super) enum FileError {
     DamagedStream(Damaged),
     #[error("this is {0}; unpack it or save it as CSV first")]
     Unsupported(&'static str),
+    #[error(
+        "the file has NUL bytes, like UTF-16 without a byte order mark; name its encoding with --encoding utf-16le, \
+         utf-16be or utf-8"
+    )]
+    ZeroBytes,
     #[error("line {line}: {source}")]
     Syntax { line: u64, source: RowError },
     #[error("line {line}: expected {expected}")]
@@ -77,8 +82,10 @@ impl fmt::Display for HeaderCandidates {
 /// The reason that one row is skipped.
 #[derive(Debug, Error)]
 pub(crate) enum RowError {
-    #[error("the text is not valid {0}; name the file's encoding, such as --encoding windows-1252")]
-    Encoding(&'static str),
+    #[error("the text is not valid UTF-8; name the file's encoding, such as --encoding windows-1252")]
+    NotUtf8,
+    #[error("the text is not valid {0}, or has the character U+FFFD; check --encoding, or save the file as UTF-8")]
+    Undecodable(&'static str),
     #[error("the header has {expected} columns, but this row has {got}")]
     Width { expected: usize, got: usize },
     #[error("a quotation mark is misplaced or not closed by line {0}; use --no-quotes if quotes are ordinary text")]

@@ -4,14 +4,13 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read, Seek};
 use std::os::fd::AsFd;
 
-use encoding_rs::{Encoding, UTF_8};
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs_io::DecodeReaderBytesBuilder;
 
 use super::args::FileArgs;
 use super::error::{FileError, RowError};
 use super::gzip;
-use super::transcode::Transcoder;
 use crate::cli::support::output::size;
-use crate::cli::support::text_file::detect_encoding;
 
 /// Signatures of other file types, with their offsets.
 const UNSUPPORTED: [(usize, &[u8], &str); 8] = [
@@ -58,12 +57,21 @@ impl Input {
         if let Some((.., kind)) = UNSUPPORTED.into_iter().find(|(at, signature, _)| matches(*at, signature)) {
             return Err(FileError::Unsupported(kind));
         }
-        let has_bom = Encoding::for_bom(&start).is_some();
-        let encoding = match args.encoding {
-            Some(given) if !has_bom => given,
-            _ => detect_encoding(&start),
-        };
-        let text = Self::new(Box::new(Transcoder::new(reader, encoding)), max_row);
+
+        let declared = Encoding::for_bom(&start).map(|(encoding, _)| encoding).or(args.encoding);
+        // ASCII text in UTF-16 is also valid in other encodings, and would give keys with zero bytes.
+        if start.contains(&0) && !declared.is_some_and(|encoding| [UTF_8, UTF_16LE, UTF_16BE].contains(&encoding)) {
+            return Err(FileError::ZeroBytes);
+        }
+
+        // UTF-8 passes through undecoded, so that `row` can tell malformed bytes from a real U+FFFD.
+        let encoding = declared.unwrap_or(UTF_8);
+        let decoded = DecodeReaderBytesBuilder::new()
+            .encoding((encoding != UTF_8).then_some(encoding))
+            .utf8_passthru(true)
+            .strip_bom(true)
+            .build(reader);
+        let text = Self::new(Box::new(decoded), max_row);
         Ok(Self { encoding, is_unverified: is_gzip && offset.is_none(), ..text })
     }
 
@@ -120,7 +128,12 @@ impl Input {
 
     /// Returns the text read since the row started.
     pub(super) fn row(&self) -> Result<&str, RowError> {
-        std::str::from_utf8(&self.row).map_err(|_| RowError::Encoding(self.encoding.name()))
+        let text = std::str::from_utf8(&self.row).map_err(|_| RowError::NotUtf8)?;
+        // The decoder marks malformed input with U+FFFD.
+        if self.encoding != UTF_8 && text.contains(char::REPLACEMENT_CHARACTER) {
+            return Err(RowError::Undecodable(self.encoding.name()));
+        }
+        Ok(text)
     }
 
     /// Reads the rest of the line as a new row. Returns its line number, or `None` at the end of the file.

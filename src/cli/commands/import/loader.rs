@@ -240,24 +240,8 @@ impl Loader<'_> {
             [BatchItem::Write(request)] if request_size(request) > BATCH_BYTES => {
                 run_items(&self.client, &*self.env.clock, items).await
             }
-            _ => self.send_batches(items).await,
+            _ => self.client.send_items(items).await,
         }
-    }
-
-    /// Sends each write that exceeds the limits alone, because release 0.4.0 refuses a whole batch that has one.
-    async fn send_batches(&self, items: Vec<BatchItem>) -> Result<Vec<BatchResult>, Error> {
-        let exceeds = |item: &BatchItem| matches!(item, BatchItem::Write(request) if request.ignores_limits);
-        if !items.iter().any(exceeds) {
-            return self.client.send_items(items).await;
-        }
-        let mut results = Vec::with_capacity(items.len());
-        for batch in items.chunk_by(|one, next| !exceeds(one) && !exceeds(next)) {
-            match self.client.send_items(batch.to_vec()).await {
-                Err(error) if exceeds(&batch[0]) => results.push(BatchResult::Wrote(Err(error))),
-                sent => results.extend(sent?),
-            }
-        }
-        Ok(results)
     }
 
     fn operation(&self, pending: &PendingRow) -> BatchItem {

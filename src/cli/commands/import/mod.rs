@@ -17,7 +17,6 @@ mod row;
 mod source;
 mod table;
 mod target;
-mod transcode;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -97,7 +97,7 @@ impl TableReader {
     fn cells(&self, line: u64) -> Result<Cells<'_>, RowError> {
         let text = self.csv.get_ref().row()?;
         let cells: Result<Vec<&str>, _> = self.record.iter().map(std::str::from_utf8).collect();
-        let cells = cells.map_err(|_| RowError::Encoding("UTF-8"))?;
+        let cells = cells.map_err(|_| RowError::NotUtf8)?;
 
         let misquoted = || RowError::Quotes(line + with_line_feeds(text.trim_end()).matches('\n').count() as u64);
         let has_quotes = self.quoting && text.contains('"');

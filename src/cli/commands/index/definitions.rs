@@ -1,19 +1,16 @@
 //! Copies the definitions of indexes out of a cluster and into one, for exports and backups.
 
-use super::{BucketIndexes, predates_indexes};
+use super::BucketIndexes;
 use crate::cli::export_format::IndexDefinitions;
 use crate::cli::support::output::{Failure, note};
 use crate::kv::{Error, IndexSpec, IndexStatus};
 use crate::protocol::types::escape;
 
 impl BucketIndexes<'_> {
-    /// Returns the definitions. A node of an older release has none.
+    /// Returns the definitions of the bucket's indexes.
     pub(crate) async fn definitions(&self) -> Result<IndexDefinitions, Error> {
         let definition = |IndexStatus { name, fields, scope, .. }| (name, IndexSpec { fields, scope });
-        match self.list().await {
-            Err(error) if predates_indexes(&error) => Ok(IndexDefinitions::new()),
-            listed => Ok(listed?.into_iter().map(definition).collect()),
-        }
+        Ok(self.list().await?.into_iter().map(definition).collect())
     }
 
     /// Returns the definitions that the bucket is not known to have. The others then need no right to manage it.

@@ -171,11 +171,6 @@ fn print_status(status: &IndexStatus, output: Option<Format>) -> Result<(), Fail
     print(format!("{}\n{members}", index_table(std::slice::from_ref(status))))
 }
 
-/// Returns whether the node runs a release without the routes for indexes.
-fn predates_indexes(error: &Error) -> bool {
-    error.code == ErrorCode::Unexpected && error.detail.contains("no_such_route")
-}
-
 fn read_failure(error: &Error) -> Failure {
     with_advice(Failure::from_read_error(error), error)
 }
@@ -185,13 +180,6 @@ fn change_failure(error: &Error) -> Failure {
 }
 
 fn with_advice(failure: Failure, error: &Error) -> Failure {
-    if predates_indexes(error) {
-        return Failure::new(
-            failure.exit,
-            "the node's release has no indexes",
-            "upgrade all members to 0.6.0 or later",
-        );
-    }
     let next = match error.code {
         // The error names the next command.
         ErrorCode::NotKnown => "",

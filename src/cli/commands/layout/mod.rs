@@ -199,11 +199,13 @@ async fn watch(client: &Client, started: &LayoutChangeStarted) -> Result<Operati
                 reported = waits;
             }
             Err(error) if matches!(error.code, ErrorCode::Unreachable | ErrorCode::NotServing) => {
-                if error.code == ErrorCode::NotServing
-                    && let Some(node) = decommissioned_node(client, started, &error).await
+                // Only members learn the final state of a change. A node leaves only after all its data has been
+                // transferred, so its departure implies success.
+                if error.reason() == Some(ErrorReason::Decommissioned)
+                    && let Ok(status) = client.status().await
                 {
                     bar.finish_and_clear();
-                    note(&format!("{node} has left the cluster, and may be stopped"));
+                    note(&format!("{} has left the cluster, and may be stopped", status.node));
                     return Ok(OperationView {
                         id: started.id.clone(),
                         state: "done".into(),
@@ -220,24 +222,6 @@ async fn watch(client: &Client, started: &LayoutChangeStarted) -> Result<Operati
         }
         env.clock.sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Returns the queried node's name if this change decommissioned it.
-///
-/// Only members learn the final state of a change. A node leaves only after all its data has been transferred, so its
-/// departure implies success.
-async fn decommissioned_node(client: &Client, started: &LayoutChangeStarted, error: &Error) -> Option<String> {
-    let status = client.status().await.ok()?;
-    if error.reason() == Some(ErrorReason::Decommissioned) {
-        return Some(status.node);
-    }
-    // Releases 0.1.0 and 0.2.0 send no reason, and show the departure only in the text of their history.
-    let layout = client.layout().await.ok()?;
-    let stays_out = status.attention.iter().any(|point| point.code == "stays_out");
-    let leaves = ["leaves", "has left"].map(|word| format!("{} {word}", status.node));
-    let mut since = layout.history.iter().filter(|layout| layout.version >= started.version);
-    let by_this = since.any(|layout| layout.changes.iter().any(|change| leaves.contains(change)));
-    (stays_out && by_this).then_some(status.node)
 }
 
 /// Builds the error for a committed change whose progress can no longer be queried.
@@ -291,9 +275,9 @@ mod tests {
     #[test]
     fn rejection_suggests_the_override_flag() {
         let error = |detail: &str| Error::refused(ErrorCode::LayoutRefused, detail);
-        assert!(layout_failure(&error("…; only accepting data loss goes on")).next.contains("--accept-data-loss"));
-        assert!(layout_failure(&error("too few …; force goes on all the same")).next.contains("--force"));
-        assert!(layout_failure(&error("reworded").with_reason(ErrorReason::ForceRequired)).next.contains("--force"));
+        let advice = |reason| layout_failure(&error("no").with_reason(reason)).next;
+        assert!(advice(ErrorReason::DataLossNotAccepted).contains("--accept-data-loss"));
+        assert!(advice(ErrorReason::ForceRequired).contains("--force"));
         assert!(layout_failure(&error("n3 is up")).next.contains("layout show"));
     }
 }

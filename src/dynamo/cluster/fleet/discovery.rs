@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Fleet;
 use crate::dynamo::peers::ExtensionError;
-use crate::platform::transport::CallError;
+use crate::platform::transport::{CallError, RejectionCause};
 use crate::protocol::ring::Chain;
 use crate::protocol::ring::fleet::rules::Report;
 use crate::protocol::types::sync::Mutex;
@@ -57,7 +57,7 @@ impl<'a> Discovery<'a> {
                 Ok(())
             }
             Err(ExtensionError::Call(error)) => Err(error),
-            Err(error) => Err(CallError::Rejected(error.to_string())),
+            Err(error) => Err(CallError::rejected(RejectionCause::Other, error.to_string())),
         }
     }
 
@@ -86,7 +86,6 @@ impl<'a> Discovery<'a> {
             let Some(report) = reports.get(host) else { return false };
             let in_region = || chain.newest().active_members().filter(|member| member.region == hello.region);
             let running = in_region().filter(|member| !report.missing.contains_key(&member.store)).count();
-            // A member of release 0.6.0 serves no guests, and never reports a cut.
             in_region().filter_map(|member| reports.get(&member.store)).all(|other| other.is_cut_off)
                 && in_region().any(|member| member.store == *host)
                 && 2 * running > in_region().count()

@@ -191,7 +191,7 @@ impl Fleet {
         let query = QueryFleet { is_leaving: is_leaving.get(), seed_names: seeds.names(), guest_of };
 
         let reply = node.peers.send_to_address(address, &query, timeout).await?;
-        let answer = Answer::decode(&reply).ok_or(ExtensionError::Unsupported)?;
+        let answer = Answer::decode(&reply).ok_or_else(|| CallError::Lost("its report is unreadable".into()))?;
         let is_known = snapshot.is_some_and(|snapshot| {
             snapshot.newest().member_by_store(answer.store).is_some()
                 || answer.report.history.is_some_and(|history| history.cluster == snapshot.newest().cluster())

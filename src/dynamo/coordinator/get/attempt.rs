@@ -177,7 +177,7 @@ impl ReadAttempt {
 
     /// Handles an event while the client waits.
     fn on_event(&mut self, now: Mono, event: Event) {
-        let has_failed = matches!(event, Event::Replied(_, ReplicaReply::NoVote(_), _));
+        let has_failed = matches!(event, Event::Replied(_, ReplicaReply::NoVote(_), _) | Event::Repaired(_, false));
         let actions = if has_failed && self.coordinator.layouts_changed(&self.located.snapshot) {
             // The caller retries in the new layouts, instead of waiting for the remaining replicas of the old ones.
             self.core.on_deadline(now)

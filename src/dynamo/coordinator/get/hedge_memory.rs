@@ -50,7 +50,7 @@ impl HedgeMemory {
     /// Counts the values in a peer's reply, unless they are small.
     pub(super) fn count(&mut self, reply: &ReplicaReply) {
         let Self::Reserved { used, .. } = self else { return };
-        let (ReplicaReply::Object(object) | ReplicaReply::Record(object, _)) = reply else { return };
+        let ReplicaReply::Record(object, _) = reply else { return };
         let payloads = object.siblings().iter().flat_map(|sibling| &sibling.payloads);
         let bytes: usize = payloads.filter_map(|payload| Some(payload.value.as_ref()?.len())).sum();
         if bytes > SMALL_RECORD_BYTES {

@@ -141,22 +141,15 @@ impl ListCall {
 
         let ScanOptions { ref range, savings, index } = self.scan;
         let request = ListInRange { list, range: range.into(), read_layout, savings, index: index.map(|id| id.0) };
-        let is_plain = range.is_plain() && index.is_none();
-        let can_save = savings != ListSavings::default() && peers.may_support::<ListInRange>(store);
-        let reply = if can_save || !is_plain {
-            peers.send(store, &request, budget).await
+        let reply = if range.is_plain() && index.is_none() && savings == ListSavings::default() {
+            peers.call(store, RequestBody::List(request.list), read_layout, budget).await.map_err(ExtensionError::Call)
         } else {
-            Err(ExtensionError::Unsupported)
+            peers.send(store, &request, budget).await
         };
-
         let body = match reply {
             Ok(reply) => reply.into_body(),
-            Err(ExtensionError::Unsupported) if is_plain => {
-                let reply = peers.call(store, RequestBody::List(request.list), read_layout, budget).await;
-                reply.map_err(|error| classify_call_error(&error))?.into_body()
-            }
             Err(ExtensionError::Call(error)) => return Err(classify_call_error(&error)),
-            Err(ExtensionError::Unsupported | ExtensionError::Refused(_)) => return Err(NoVote::Refused),
+            Err(ExtensionError::Refused(_)) => return Err(NoVote::Refused),
         };
 
         match body {

@@ -33,7 +33,7 @@ pub(super) struct PageDigest {
 }
 
 impl PageDigest {
-    /// Returns the digest that a replica has sent, or `None` if it has sent its keys, as release 0.5.0 always does.
+    /// Returns the digest that a replica has sent, or `None` if it has sent its keys.
     pub(super) fn sent_in(reply: &KeyRangeReply<FoundKey>) -> Option<Self> {
         let (_, summary) = reply.keys.first().filter(|(key, _)| key.is_empty())?;
         Some(Self { digest: summary.digest, whole: reply.whole.clone() })

@@ -18,7 +18,7 @@ use crate::protocol::index::IndexId;
 use crate::protocol::ring::validation::{LayoutRejection, LayoutRejectionReason, RequestLayouts};
 use crate::protocol::types::{Bucket, ListRange, PartitionId, Wall};
 
-/// The options of a listing that the released [`List`] message lacks.
+/// The options of a listing that only `ListInRange` carries.
 #[derive(Clone, Default)]
 pub(in crate::dynamo) struct ScanOptions {
     pub(super) range: ListRange,

@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use crate::dynamo::cluster::LayoutManager;
 use crate::dynamo::coordinator::get::ReadContext;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::QuorumWrite;
@@ -18,7 +17,7 @@ use crate::platform::env::{Bug, bugs};
 use crate::protocol::causality::mergeable::LONG_AGO;
 use crate::protocol::causality::{ExpiryChange, Supersedes, decode_head, encode_object};
 use crate::protocol::quorum::Level;
-use crate::protocol::ring::{BucketKind, Release};
+use crate::protocol::ring::BucketKind;
 use crate::protocol::types::retry::AttemptLookup;
 use crate::protocol::types::{Trace, Wall};
 
@@ -46,7 +45,7 @@ impl LocalCopy {
 }
 
 /// Returns whether the coordinator must look for another attempt of a write on the other replicas.
-pub(super) fn needs_lookup(layouts: &LayoutManager, located: &ObjectRoute, write: &QuorumWrite) -> bool {
+pub(super) fn needs_lookup(located: &ObjectRoute, write: &QuorumWrite) -> bool {
     if write.request.is_none() {
         return false;
     }
@@ -60,9 +59,7 @@ pub(super) fn needs_lookup(layouts: &LayoutManager, located: &ObjectRoute, write
         AttemptLookup::UnlessMerged => {
             // Only with a context does every attempt replace the same versions.
             let has_context = matches!(write.supersedes, Supersedes::Covered(_));
-            let merges_attempts =
-                |owner| layouts.releases().of(located.snapshot.newest(), owner) >= Some(Release::MERGED_ATTEMPTS);
-            !(has_context && located.kind() == BucketKind::Siblings && located.stores().all(merges_attempts))
+            !(has_context && located.kind() == BucketKind::Siblings)
         }
     }
 }
@@ -107,7 +104,7 @@ impl Coordinator {
     /// Fetches an earlier attempt of a write with an idempotency key, and the expiry of a key whose write depends on it.
     async fn fetch_missing(&self, located: &ObjectRoute, write: &QuorumWrite, is_missing: bool) -> Result<(), Error> {
         let uses_expiry = write.expiry != ExpiryChange::Replace;
-        if !is_missing && !uses_expiry && !needs_lookup(&self.inner.layout_manager, located, write) {
+        if !is_missing && !uses_expiry && !needs_lookup(located, write) {
             return Ok(());
         }
 

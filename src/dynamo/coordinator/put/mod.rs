@@ -226,9 +226,7 @@ impl Coordinator {
 
         let idempotency_claim = write.request.map(|(id, _)| self.claim_idempotency_key(id)).transpose()?;
         let mut _memory = RecordPermit::default();
-        if needs_lookup(&self.inner.layout_manager, &located, &write)
-            || write.fallback_for.is_none() && depends_on_expiry
-        {
+        if needs_lookup(&located, &write) || write.fallback_for.is_none() && depends_on_expiry {
             // After a timeout, version assignment reports the failure.
             _memory =
                 Box::pin(withdrawal.prepare(self.catch_up(&located, &write), deadline)).await?.unwrap_or_default();

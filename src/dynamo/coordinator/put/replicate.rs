@@ -14,7 +14,7 @@ use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::replies::{classify_replica_error, votes_needed};
 use crate::dynamo::coordinator::state::time_left;
 use crate::dynamo::coordinator::withdrawal::{Interrupted, Withdrawal};
-use crate::dynamo::replica::{PendingWrite, ReplicaError, VersionedWrite, WriteFailure};
+use crate::dynamo::replica::{PendingWrite, ReplicaError, VersionedWrite};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{BoxFuture, rare_paths};
 use crate::protocol::quorum::{Level, NoVote, PutAction, PutCore};
@@ -82,7 +82,7 @@ impl WriteTask {
         let claim = local_write.claim();
         let deadline = self.write.deadline();
         let withdrawal = Withdrawal { coordinator: &self.coordinator, located: &self.located, level: self.write.w };
-        let waited = withdrawal.wait_with(alarm, pin!(local_write.versioned_or_rejected()), &claim, deadline).await;
+        let waited = withdrawal.wait_with(alarm, pin!(local_write.versioned()), &claim, deadline).await;
         let minted = match waited {
             Ok(minted) => minted,
             Err(Interrupted::Withdrawn(error)) => {
@@ -91,12 +91,12 @@ impl WriteTask {
                 self.respond(Err(error));
                 return None;
             }
-            Err(Interrupted::TimedOut) if claim.take() => Err(ReplicaError::TooLate.into()),
+            Err(Interrupted::TimedOut) if claim.take() => Err(ReplicaError::TooLate),
             Err(Interrupted::TimedOut) => {
                 let detail = "the coordinator's disk did not accept the write in time; it may still be applied";
                 self.respond(Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail)));
                 // A write that gets its version late must still be replicated.
-                let late = self.coordinator.inner.env.timeout(MAX_LATE_ACK_WAIT, local_write.versioned_or_rejected());
+                let late = self.coordinator.inner.env.timeout(MAX_LATE_ACK_WAIT, local_write.versioned());
                 Box::pin(late).await.ok()?
             }
         };
@@ -104,11 +104,7 @@ impl WriteTask {
         match minted {
             Ok(versioned) => Some(versioned),
             Err(failure) => {
-                self.respond(Err(match failure {
-                    WriteFailure::Replica(error) => self.coordinator.client_error(&error),
-                    WriteFailure::Rejected(rejection) => rejection.into(),
-                    WriteFailure::Breach(breach) => Error::refused(ErrorCode::Internal, breach.to_string()),
-                }));
+                self.respond(Err(self.coordinator.client_error(&failure)));
                 None
             }
         }

@@ -7,7 +7,7 @@ use super::{Comparison, RPC_TIMEOUT, invalid_reply};
 use crate::dynamo::peers::ExtensionError;
 use crate::dynamo::repair::error::RepairError;
 use crate::platform::transport::messages::merkle::Descend;
-use crate::platform::transport::messages::merkle_slices::{DescendSlice, SliceOutcome};
+use crate::platform::transport::messages::merkle_slices::{DescendSlice, DescendSliceReply, SliceOutcome};
 use crate::protocol::merkle::{CompareParams, Difference, DifferingLeaves, Slice, SliceBudget, SliceRange, Walk};
 use crate::protocol::types::PartitionId;
 
@@ -17,16 +17,6 @@ const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Keys repaired between two rests.
 const KEYS_PER_STEP: usize = 1024;
 
-/// How a comparison of slices ended.
-pub(super) enum Ending {
-    Compared {
-        /// The partitions that may have undiscovered differences.
-        unfinished: BTreeSet<PartitionId>,
-    },
-    /// The peer runs a release without slices.
-    Unsupported,
-}
-
 /// The result of walking one slice.
 struct Findings {
     differences: Vec<Difference>,
@@ -34,23 +24,19 @@ struct Findings {
 }
 
 impl Comparison<'_> {
-    /// Compares and repairs the keys below the `leaves`.
+    /// Compares and repairs the keys below the `leaves`. Returns the partitions that may have undiscovered differences.
     pub(super) async fn compare_slices(
         &mut self,
         params: &CompareParams,
         leaves: DifferingLeaves,
-    ) -> Result<Ending, RepairError> {
+    ) -> Result<BTreeSet<PartitionId>, RepairError> {
         let inner = self.permit.inner;
         let mut unfinished = BTreeSet::new();
         let mut rest = SliceRange::whole(leaves);
         while !rest.leaves.is_empty() {
-            if !inner.peers.may_support::<DescendSlice>(self.peer) {
-                return Ok(Ending::Unsupported);
-            }
-
             let scan = || inner.replica.recovery().read_slice(&rest, params, SliceBudget::INITIATOR);
             let mut slice = inner.replica.retry_for(super::OVERLOAD_LIMIT, scan).await?;
-            let Some(findings) = self.walk_slice(params, &mut slice).await? else { return Ok(Ending::Unsupported) };
+            let findings = self.walk_slice(params, &mut slice).await?;
             let last = slice.range().through.clone();
             drop(slice);
 
@@ -62,17 +48,17 @@ impl Comparison<'_> {
             rest = rest.rest_after(last);
             rest.leaves.retain(|partition, _| !unfinished.contains(partition));
         }
-        Ok(Ending::Compared { unfinished })
+        Ok(unfinished)
     }
 
-    /// Finds the differences in a slice, which the peer may shorten. Returns `None` if the peer has no slices.
-    async fn walk_slice(&mut self, params: &CompareParams, slice: &mut Slice) -> Result<Option<Findings>, RepairError> {
+    /// Finds the differences in a slice, which the peer may shorten.
+    async fn walk_slice(&mut self, params: &CompareParams, slice: &mut Slice) -> Result<Findings, RepairError> {
         let mut walk = Walk::below(params.clone(), &slice.range().leaves);
         let mut differences = Vec::new();
         loop {
             let plans = walk.next_reads(self.worker.inner.replica.recovery().first_hour());
             if plans.is_empty() {
-                return Ok(Some(Findings { differences, unfinished: walk.unfinished().clone() }));
+                return Ok(Findings { differences, unfinished: walk.unfinished().clone() });
             }
 
             let read = plans.iter().filter_map(|plan| Some((plan.partition, slice.read(plan)?))).collect();
@@ -81,31 +67,29 @@ impl Comparison<'_> {
 
             self.next_step().await?;
             match self.ask(&DescendSlice::new(slice.range(), Descend::from(&request))).await? {
-                None => return Ok(None),
-                Some(SliceOutcome::Compared(reply)) => {
+                SliceOutcome::Compared(reply) => {
                     let reply = reply.read().ok_or_else(|| invalid_reply("malformed Merkle tree nodes"))?;
                     differences.extend(walk.handle_reply(reply).map_err(invalid_reply)?);
                 }
-                Some(SliceOutcome::EndAt(last)) if slice.range().can_end_at(&last) => {
+                SliceOutcome::EndAt(last) if slice.range().can_end_at(&last) => {
                     slice.end_at(last);
                     walk = Walk::below(params.clone(), &slice.range().leaves);
                     differences.clear();
                 }
-                Some(SliceOutcome::EndAt(_)) => return Err(invalid_reply("a slice ends outside its key range")),
+                SliceOutcome::EndAt(_) => return Err(invalid_reply("a slice ends outside its key range")),
             }
         }
     }
 
-    /// Sends a request, and repeats it while the peer is overloaded. Returns `None` if the peer does not know it.
-    async fn ask(&self, request: &DescendSlice) -> Result<Option<SliceOutcome>, RepairError> {
+    /// Sends a request, and repeats it while the peer is overloaded.
+    async fn ask(&self, request: &DescendSlice) -> Result<SliceOutcome, RepairError> {
         let inner = &self.worker.inner;
         let deadline = inner.env.deadline_in(OVERLOAD_TIMEOUT);
         loop {
             match inner.peers.send(self.peer, request, RPC_TIMEOUT).await {
-                Ok(reply) if reply.outcome.is_some() => return Ok(reply.outcome),
+                Ok(DescendSliceReply { outcome: Some(outcome) }) => return Ok(outcome),
                 Ok(_) if deadline.pause(OVERLOAD_BACKOFF).await => {}
                 Ok(_) => return Err(RepairError::Refused("the peer is overloaded or stopping".into())),
-                Err(ExtensionError::Unsupported) => return Ok(None),
                 Err(ExtensionError::Refused(detail)) => return Err(RepairError::Refused(detail)),
                 Err(ExtensionError::Call(error)) => return Err(error.into()),
             }

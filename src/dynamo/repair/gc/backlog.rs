@@ -16,7 +16,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 impl Reaper {
     /// Returns the GC backlog of the buckets and partitions that this node coordinates.
     #[must_use]
-    pub fn backlog(&self) -> BTreeMap<PartitionId, GcBacklog> {
+    pub(crate) fn backlog(&self) -> BTreeMap<PartitionId, GcBacklog> {
         let Inner { env, replica, peers, layout_manager, grace_period, .. } = &*self.inner;
         let Some(snapshot) = layout_manager.snapshot() else { return BTreeMap::new() };
         // The owners in newer layouts may not have the tombstones yet.

@@ -86,12 +86,6 @@ impl HolderLists {
         known.extend(snapshot.chain.layouts().iter().map(|layout| (layout.version(), layout.clone())));
         former.advance(known, &snapshot.chain, snapshot.me);
         *known = known.split_off(&former.live_from);
-
-        // An older release accepts hints as a fallback that the lists do not cover.
-        let has_legacy = || snapshot.member_stores().any(|store| snapshot.view().is_legacy(store));
-        if former.live_from != before && former.live_from > 1 && has_legacy() {
-            former.lists.clear();
-        }
         former.live_from != before
     }
 

@@ -4,8 +4,7 @@
 //! the caller can make no more progress, and those with the same target and layouts are sent together. Each gets its
 //! own result.
 //!
-//! A frame is as slow as its slowest write. After a timeout, or a rejection by an older peer, writes are sent
-//! individually.
+//! A frame is as slow as its slowest write. After a timeout, writes are sent individually.
 //!
 //! The caller's window bounds the queue. A frame holds at least one write, and at most [`FULL`] bytes or
 //! [`MAX_WRITES_PER_REQUEST`] writes.
@@ -24,9 +23,7 @@ use tokio::sync::oneshot;
 use crate::dynamo::peers::Peers;
 use crate::platform::env::BoxFuture;
 use crate::platform::transport::CallError;
-use crate::platform::transport::messages::{
-    MAX_WRITES_PER_REQUEST, RefusalCode, ReplyBody, RequestBody, Write, Writes,
-};
+use crate::platform::transport::messages::{MAX_WRITES_PER_REQUEST, ReplyBody, RequestBody, Write, Writes};
 use crate::protocol::types::StoreId;
 use crate::protocol::types::sync::Mutex;
 
@@ -65,7 +62,7 @@ impl Bundles {
     pub(super) async fn send(&self, destination: Destination, write: Write) -> WriteReply {
         let (answer, answered) = oneshot::channel();
         self.waiting.lock().entry(destination).or_default().push(QueuedWrite { write, answer });
-        answered.await.unwrap_or_else(|_| Err(CallError::NotSent("the hint batch was cancelled".into())))
+        answered.await.unwrap_or_else(|_| Err(CallError::not_sent("the hint batch was cancelled")))
     }
 
     /// Returns the next item of `work`. Whenever `work` is pending, sends the queued writes as new `calls`.
@@ -114,12 +111,7 @@ impl Bundles {
             let response = call.await.map(|reply| reply.into_body());
 
             let together = answers.len() > 1;
-            let failed = match &response {
-                Ok(Some(ReplyBody::Refused(refused))) => refused.why() == RefusalCode::Unknown,
-                Err(error) => *error == CallError::TimedOut,
-                Ok(_) => false,
-            };
-            if together && failed {
+            if together && matches!(response, Err(CallError::TimedOut)) {
                 unbatched.store(true, Ordering::Relaxed);
             }
 

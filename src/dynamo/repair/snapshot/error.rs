@@ -84,7 +84,7 @@ pub(super) enum StepError {
     NameTaken(String),
     #[error("the layout changed during the snapshot; retry")]
     LayoutChanged,
-    #[error("bucket {0} was purged or deleted during the snapshot; retry")]
+    #[error("bucket {0} was created, purged or deleted during the snapshot; retry")]
     BucketEmptied(Bucket),
     #[error("running transactions did not finish; check `quorate status` and retry")]
     Transactions,

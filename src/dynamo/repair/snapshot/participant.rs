@@ -22,7 +22,7 @@ use crate::protocol::snapshot::{Manifest, SnapshotRoundId, SnapshotStep, Snapsho
 use crate::protocol::types::Bucket;
 
 /// Time without contact from the coordinator after which a member aborts a snapshot.
-pub const GIVES_UP_AFTER: Duration = Duration::from_secs(30);
+pub(crate) const GIVES_UP_AFTER: Duration = Duration::from_secs(30);
 const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 fn refused(detail: impl Into<String>) -> SnapshotStepReply {
@@ -60,7 +60,7 @@ pub(super) async fn clear_unfinished(replica: &Replica) -> Result<(), StorageErr
 }
 
 /// Handles a request to run a snapshot step, or to list or remove snapshots.
-pub async fn handle_snapshot_request(
+pub(crate) async fn handle_snapshot_request(
     env: &Env,
     replica: &Replica,
     layout_manager: &LayoutManager,
@@ -198,7 +198,7 @@ fn moves_data(layouts: &LayoutSnapshot) -> bool {
     newest.leaving().next().is_some() || layouts.chain.live().iter().any(|live| !has_same_placement(live, newest))
 }
 
-/// Returns the layout in a request's manifest. An older release sends none before the last step.
+/// Returns the layout in a request's manifest.
 fn layout_of(request: &SnapshotStepRequest) -> Option<Layout> {
     Layout::decode(&Manifest::decode(&request.manifest).ok()?.layout_bytes()?).ok()
 }

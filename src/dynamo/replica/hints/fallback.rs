@@ -18,7 +18,7 @@ use super::{HintOp, HintWork};
 use crate::dynamo::replica::place::Place;
 use crate::dynamo::replica::requests::client_write::{LocalWrite, VersionedWrite};
 use crate::dynamo::replica::shard::{Op, Shard};
-use crate::dynamo::replica::{MergeCause, Replica, ReplicaError, WriteFailure};
+use crate::dynamo::replica::{MergeCause, Replica, ReplicaError};
 use crate::platform::env::bugs;
 use crate::protocol::causality::{MergeRules, Object, decode_object, digest_of_record, encode_object};
 use crate::protocol::gc::Epoch;
@@ -26,23 +26,23 @@ use crate::protocol::types::{PartitionId, Stamp, StoreId, Wall};
 
 /// A request to store an object as a fallback for a replica.
 #[derive(Clone, Debug)]
-pub struct ValueHintRequest {
+pub(crate) struct ValueHintRequest {
     /// The object's storage location.
-    pub place: Place,
+    pub(crate) place: Place,
     /// The replica that the hint is for.
-    pub owner: StoreId,
+    pub(crate) owner: StoreId,
     /// The encoded object.
-    pub record: Bytes,
+    pub(crate) record: Bytes,
     /// The GC epoch under which the object was read.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// The highest sealed GC epoch known to the sender.
-    pub sealed: Epoch,
+    pub(crate) sealed: Epoch,
     /// The bucket's merge rules.
-    pub rules: MergeRules,
+    pub(crate) rules: MergeRules,
     /// Whether to flush before replying, regardless of the node's durability setting.
-    pub flush: bool,
+    pub(crate) flush: bool,
     /// The original creation time of a redirected hint. `None` means now.
-    pub since: Option<Wall>,
+    pub(crate) since: Option<Wall>,
 }
 
 impl Shard {
@@ -82,7 +82,7 @@ impl Shard {
         work: &mut HintWork,
         write: &LocalWrite,
         owner: StoreId,
-    ) -> Result<VersionedWrite, WriteFailure> {
+    ) -> Result<VersionedWrite, ReplicaError> {
         self.check_writable()?;
 
         let place = &write.place;
@@ -189,7 +189,7 @@ fn hinted_object(kept: Option<&HintedObject>) -> Result<Object, ReplicaError> {
 
 impl Replica {
     /// Merges an object into the value hint for a replica, waits for the commit and returns whether it was flushed.
-    pub async fn store_value_hint(&self, request: ValueHintRequest) -> Result<bool, ReplicaError> {
+    pub(crate) async fn store_value_hint(&self, request: ValueHintRequest) -> Result<bool, ReplicaError> {
         self.inject_overload()?;
         let (answer, answered) = oneshot::channel();
         let partition = request.place.partition;
@@ -198,7 +198,7 @@ impl Replica {
     }
 
     /// Returns the merge of a key's value hints for all targets, with their lowest read epoch.
-    pub async fn read_value_hints(
+    pub(crate) async fn read_value_hints(
         &self,
         place: Place,
         rules: MergeRules,

@@ -221,7 +221,7 @@ impl HintStats {
 
     /// Counts the hints for `target` created up to and including the second of `at`.
     #[must_use]
-    pub fn count_created_until(&self, target: StoreId, at: Wall) -> u64 {
+    pub(crate) fn count_created_until(&self, target: StoreId, at: Wall) -> u64 {
         let state = self.state.lock();
         let ages = state.targets.get(&target).map(|waiting| waiting.ages.range(..=second(at)));
         ages.map_or(0, |ages| ages.map(|(_, count)| count).sum())

@@ -1,6 +1,6 @@
 use super::*;
 use crate::dynamo::replica::tests::{TestReplica, disk, place, start_replica, start_with_large_hint_limit};
-use crate::dynamo::replica::{ClientWriteRequest, VersionedWrite};
+use crate::dynamo::replica::{LocalWrite, VersionedWrite};
 use crate::platform::env::Entropy;
 use crate::platform::storage::memory::MemoryDisk;
 use crate::protocol::causality::{self, MergeRules, Object, Payload, Supersedes, decode_object, encode_object};
@@ -164,7 +164,7 @@ async fn reference_hint_forces_no_flush_and_never_precedes_its_object() {
     assert_eq!(disk.unsynced(), settled + 1, "it waits for the next flush");
     let written = node.put("k", "v").await;
     assert_eq!(disk.unsynced(), 0);
-    let mut minting = node.replica.submit_write(node.request("k", "w")).unwrap();
+    let mut minting = node.replica.queue_write(node.request("k", "w")).unwrap();
     let left = node.replica.store_reference_hints(place("k"), written.digest, vec![B]);
     let (_, left) = tokio::join!(minting.versioned(), left);
     left.unwrap();
@@ -198,7 +198,7 @@ impl TestReplica {
 
     /// Coordinates a write as a fallback for `A`.
     async fn put_as_fallback(&self, key: &str, value: &str) -> VersionedWrite {
-        let request = ClientWriteRequest { stands_for: Some(A), ..self.request(key, value) };
+        let request = LocalWrite { fallback_for: Some(A), ..self.request(key, value) };
         let (coordinated, durable) = self.mint(request).await.unwrap();
         assert_eq!(durable, Ok(true));
         coordinated
@@ -268,8 +268,8 @@ async fn value_hint_over_the_limit_is_rejected_and_existing_hints_stay() {
     assert_eq!(node.keep("k", A, record(1, 10)).await, Ok(true));
     assert_eq!(node.keep("other", A, record(1, 300)).await, Err(ReplicaError::HintsFull));
     assert_eq!(node.keep("k", A, record(2, 300)).await, Err(ReplicaError::HintsFull));
-    let request = ClientWriteRequest { stands_for: Some(A), ..node.request("k", &"v".repeat(300)) };
-    assert_eq!(node.replica.submit_write(request).unwrap().versioned().await.unwrap_err(), ReplicaError::HintsFull);
+    let request = LocalWrite { fallback_for: Some(A), ..node.request("k", &"v".repeat(300)) };
+    assert_eq!(node.replica.queue_write(request).unwrap().versioned().await.unwrap_err(), ReplicaError::HintsFull);
     assert_eq!(node.hinted_object("k").await.unwrap().siblings().len(), 1);
     node.assert_stats_match_disk().await;
     let metrics = &node.replica.inner.metrics.hints;
@@ -313,7 +313,7 @@ async fn fallback_actor_is_unique_to_hint_record_and_process_run() {
     );
     // The second write in a batch sees the first.
     let [one, other] = ["five", "six"].map(|value| {
-        node.replica.submit_write(ClientWriteRequest { stands_for: Some(A), ..node.request("b", value) }).unwrap()
+        node.replica.queue_write(LocalWrite { fallback_for: Some(A), ..node.request("b", value) }).unwrap()
     });
     let mut one = one;
     let mut other = other;
@@ -352,9 +352,9 @@ async fn unreadable_hint_is_never_overwritten() {
     for key in [&bad, &newer] {
         let unreadable = Err(ReplicaError::HintUnreadable);
         assert_eq!(node.keep(key, A, record(2, 3)).await, unreadable);
-        let request = ClientWriteRequest { stands_for: Some(A), ..node.request(key, "v") };
+        let request = LocalWrite { fallback_for: Some(A), ..node.request(key, "v") };
         assert_eq!(
-            node.replica.submit_write(request).unwrap().versioned().await.unwrap_err(),
+            node.replica.queue_write(request).unwrap().versioned().await.unwrap_err(),
             ReplicaError::HintUnreadable
         );
         assert_eq!(
@@ -493,7 +493,7 @@ async fn rolled_back_node_is_no_fallback_until_it_learns_gc_epochs() {
     node.keep("k", A, record(1, 3)).await.unwrap();
     node.replica.recovery().roll_back().await.unwrap();
     let mint = async |node: &TestReplica| {
-        let request = ClientWriteRequest { stands_for: Some(A), ..node.request("l", "v") };
+        let request = LocalWrite { fallback_for: Some(A), ..node.request("l", "v") };
         node.mint(request).await.map(|(coordinated, _)| coordinated)
     };
     assert_eq!(node.keep("l", A, record(1, 3)).await, Err(ReplicaError::Syncing));
@@ -507,7 +507,7 @@ async fn rolled_back_node_is_no_fallback_until_it_learns_gc_epochs() {
     let onto = ValueHintRequest { epoch: 7, ..node.hint_request("k", A, &record(2, 3)) };
     let onto = node.replica.store_value_hint(onto).await;
     assert!(matches!(onto, Err(ReplicaError::TooOld(_))), "replicas would reject the existing hint: {onto:?}");
-    let request = ClientWriteRequest { stands_for: Some(A), ..node.request("k", "w") };
+    let request = LocalWrite { fallback_for: Some(A), ..node.request("k", "w") };
     assert!(node.mint(request).await.is_err());
     let older = ValueHintRequest { epoch: 5, ..node.hint_request("k", B, &record(2, 3)) };
     assert!(

@@ -19,7 +19,7 @@ use super::Replica;
 
 /// The replica's steps of anti-entropy, resyncs, transfers and snapshots.
 #[derive(Clone, Copy)]
-pub(crate) struct Recovery<'a> {
+pub struct Recovery<'a> {
     pub(in crate::dynamo::replica) replica: &'a Replica,
     pub(super) snapshotting: &'a snapshot::Snapshotting,
 }

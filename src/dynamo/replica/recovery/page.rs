@@ -26,23 +26,23 @@ const STATE: usize = 16;
 
 /// A page of a partition, in order of stored keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct PartitionPage {
+pub(crate) struct PartitionPage {
     /// Pairs of storage key and record.
-    pub entries: Vec<(Bytes, Bytes)>,
+    pub(crate) entries: Vec<(Bytes, Bytes)>,
     /// Stored keys in the page's range that could not be read.
-    pub unreadable: Vec<Bytes>,
+    pub(crate) unreadable: Vec<Bytes>,
     /// Key to resume after, or `None` on the last page.
-    pub next: Option<Bytes>,
+    pub(crate) next: Option<Bytes>,
 }
 
 /// The object versions that a node stores, each as a 16-byte hash of storage key and digest.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Inventory(Vec<u128>);
+pub(crate) struct Inventory(Vec<u128>);
 
 /// An encoded inventory with an invalid length.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[error("invalid inventory of {0} bytes; expected at most {STATES} hashes of {STATE} bytes each")]
-pub struct InvalidInventory(usize);
+pub(crate) struct InvalidInventory(usize);
 
 impl Inventory {
     fn of(mut states: Vec<u128>) -> Self {
@@ -52,14 +52,14 @@ impl Inventory {
 
     /// Encodes the inventory as consecutive big-endian hashes.
     #[must_use]
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(STATE * self.0.len());
         self.0.iter().for_each(|state| bytes.put_u128(*state));
         bytes.freeze()
     }
 
     /// Decodes the output of [`Inventory::encode`].
-    pub fn decode(bytes: &[u8]) -> Result<Self, InvalidInventory> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, InvalidInventory> {
         let (states, rest) = bytes.as_chunks::<STATE>();
         if !rest.is_empty() || states.len() > STATES {
             return Err(InvalidInventory(bytes.len()));

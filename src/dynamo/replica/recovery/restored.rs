@@ -23,7 +23,7 @@ const BATCH: usize = 256;
 ///
 /// # Errors
 /// Any storage error.
-pub fn clear_meta(storage: &dyn Storage, batch: &mut Batch, prefixes: &[&[u8]]) -> Result<(), StorageError> {
+pub(crate) fn clear_meta(storage: &dyn Storage, batch: &mut Batch, prefixes: &[&[u8]]) -> Result<(), StorageError> {
     for prefix in prefixes {
         for entry in meta_keys::scan(storage, prefix) {
             batch.delete(Keyspace::Meta, entry?.0);
@@ -36,7 +36,7 @@ pub fn clear_meta(storage: &dyn Storage, batch: &mut Batch, prefixes: &[&[u8]]) 
 ///
 /// # Errors
 /// Any storage error.
-pub fn copied_from(storage: &dyn Storage) -> Result<Option<StoreId>, StorageError> {
+pub(crate) fn copied_from(storage: &dyn Storage) -> Result<Option<StoreId>, StorageError> {
     Ok(storage.get(Keyspace::Meta, meta_keys::STORE_ID)?.as_deref().and_then(StoreId::from_slice))
 }
 

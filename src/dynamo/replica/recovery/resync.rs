@@ -41,7 +41,7 @@ impl Recovery<'_> {
 
     /// Handles a peer's proof that this data directory was rolled back or cloned: marks all partitions unsynced and
     /// starts a new incarnation.
-    pub(crate) async fn roll_back(self) -> Result<(), ReplicaError> {
+    pub async fn roll_back(self) -> Result<(), ReplicaError> {
         self.replica.inner.metrics.replica.rollback_proofs.inc();
         self.replica
             .run(PartitionId(0), |shard| {

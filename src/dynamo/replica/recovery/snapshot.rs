@@ -9,13 +9,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::dynamo::replica::upkeep::class::bucket_prefix;
 use crate::dynamo::replica::{Recovery, ReplicaError};
 use crate::platform::env::{Blocking, BoxFuture, bugs};
-use crate::platform::storage::{Copies, CopySize, Keyspace, StorageError};
+use crate::platform::storage::{Copies, CopySize, StorageError};
 use crate::protocol::ring::Layout;
 use crate::protocol::snapshot::{SnapshotParticipant, SnapshotRoundId};
 use crate::protocol::types::lock::SlotId;
@@ -87,7 +85,7 @@ impl<'a> Recovery<'a> {
     }
 
     /// Returns whether this node is taking part in a snapshot and must postpone data removal.
-    pub(crate) fn snapshot_in_progress(self) -> bool {
+    pub fn snapshot_in_progress(self) -> bool {
         self.snapshotting.is_open() && !self.replica.inner.buggify.breaks(bugs::DELETE_DURING_SNAPSHOT)
     }
 
@@ -182,26 +180,6 @@ impl<'a> Recovery<'a> {
             None => Err(StorageError::Io("this node's storage backend does not support snapshots".to_owned())),
         };
         self.run_blocking("snapshot", work).await?
-    }
-
-    /// Estimates the size of all records and of each bucket's records, if the store supports it.
-    pub(crate) async fn estimate_sizes(self, partitions: u32, buckets: Vec<Bucket>) -> Option<(u64, Vec<u64>)> {
-        let storage = std::sync::Arc::clone(&self.replica.inner.storage);
-        let work = move || {
-            let size = |ranges: &[(Bytes, Bytes)]| Some(storage.sizes(Keyspace::Objects, ranges)?.iter().sum::<u64>());
-            let all = size(&[(Bytes::new(), Bytes::copy_from_slice(&partitions.to_be_bytes()))])?;
-            let size_of_bucket = |bucket: &Bucket| {
-                let fronts = (0..partitions).map(|partition| bucket_prefix(PartitionId(partition), bucket));
-                // The bucket generation follows the prefix and never reaches `u64::MAX`.
-                let ranges = fronts.map(|front| {
-                    let end = Bytes::from([&front[..], &[0xff; 8]].concat());
-                    (front, end)
-                });
-                size(&ranges.collect::<Vec<(Bytes, Bytes)>>())
-            };
-            Some((all, buckets.iter().map(size_of_bucket).collect::<Option<_>>()?))
-        };
-        self.run_blocking("sizes", work).await.ok()?
     }
 
     /// Runs blocking work on a new thread, or inline in simulation.

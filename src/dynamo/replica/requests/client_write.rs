@@ -9,7 +9,7 @@ use crate::dynamo::replica::hints::HintWork;
 use crate::dynamo::replica::identity::{DotSource, WriteBlockReason};
 use crate::dynamo::replica::place::Place;
 use crate::dynamo::replica::shard::{Loaded, Shard};
-use crate::dynamo::replica::{Claim, ReplicaError, WriteFailure};
+use crate::dynamo::replica::{Claim, ReplicaError};
 use crate::protocol::causality::mergeable::{Command, Rejection, Writer};
 use crate::protocol::causality::{
     self, Dot, ExpiryChange, MergeRules, MintedWrite, NodeClock, Object, Supersedes, digest_of_record, encode_object,
@@ -48,19 +48,19 @@ pub(crate) struct LocalWrite {
 
 /// A write that has its dot and can be replicated, but may not be locally durable yet.
 #[derive(Clone, Debug)]
-pub struct VersionedWrite {
+pub(crate) struct VersionedWrite {
     /// The whole resulting object.
-    pub object: Object,
+    pub(crate) object: Object,
     /// The encoded object.
-    pub record: Bytes,
+    pub(crate) record: Bytes,
     /// The digest of `record`.
-    pub digest: Digest,
+    pub(crate) digest: Digest,
     /// The dot of the new sibling.
-    pub dot: Dot,
+    pub(crate) dot: Dot,
     /// Whether this was an idempotent retry, so that no new dot was assigned.
-    pub replayed: bool,
+    pub(crate) replayed: bool,
     /// The partition's GC epoch at the time of the write.
-    pub epoch: Epoch,
+    pub(crate) epoch: Epoch,
 }
 
 impl VersionedWrite {
@@ -78,7 +78,7 @@ impl Shard {
         hints: &mut HintWork,
         write: &LocalWrite,
         claim: &Claim,
-    ) -> Result<VersionedWrite, WriteFailure> {
+    ) -> Result<VersionedWrite, ReplicaError> {
         self.check_can_start(write)?;
         let take_claim = || if claim.take() { Ok(()) } else { Err(ReplicaError::TooLate) };
         if let Some(owner) = write.fallback_for {
@@ -88,7 +88,7 @@ impl Shard {
 
         let entry = self.load_for_write(loaded, write)?;
         if write.replaces.is_some_and(|dot| entry.object.siblings().iter().all(|sibling| sibling.dot != dot)) {
-            return Err(ReplicaError::TooLate.into());
+            return Err(ReplicaError::TooLate);
         }
         let minted = self.assign_version(&entry.object, write, None, Stamp::default())?;
 
@@ -141,7 +141,7 @@ impl Shard {
         write: &LocalWrite,
         hint_ownership_id: Option<u64>,
         above: Stamp,
-    ) -> Result<VersionedWrite, WriteFailure> {
+    ) -> Result<VersionedWrite, ReplicaError> {
         let LocalWrite { place, change, rules, .. } = write;
         let epoch = self.epoch(place.partition);
 
@@ -158,7 +158,7 @@ impl Shard {
             && self.health.disk_space().is_below_reserve()
             && !local.admits_on_full_disk(&change.payload)
         {
-            return Err(self.reject_for_disk_space().into());
+            return Err(self.reject_for_disk_space());
         }
 
         // Check for write blocks before advancing the clock: an issued dot must be committed.
@@ -170,7 +170,7 @@ impl Shard {
         let actor = hint_ownership_id.map_or(minter.actor, |tenure| self.identity.hint_actor(place.partition, tenure));
 
         if let Some(command) = Command::of(&change.payload) {
-            let command = command.map_err(|invalid| WriteFailure::Rejected(invalid.into()))?;
+            let command = command.map_err(|invalid| ReplicaError::Rejected(invalid.into()))?;
             let stamp = reading.max(minter.floor.next());
             let idempotency_window = rules.idempotency_window + self.drift;
             let writer = Writer { actor, stamp, now: wall, idempotency_window, first_attempt, below_attempts };
@@ -179,14 +179,14 @@ impl Shard {
 
         let minted = self.apply_change(local, write, actor, wall, reading, minter.floor.max(above));
         if minted.dot.stamp == Stamp(u64::MAX) {
-            return Err(ReplicaError::EndOfTime.into());
+            return Err(ReplicaError::EndOfTime);
         }
         // An old context may contain entries that have since been pruned.
         let (object, _) = self.gc_states.strip_collected(place, minted.object, GcState::strip_outgoing);
         let invariants = &self.metrics.invariants;
         let is_new_dot = minted.dot.stamp > minter.floor && !local.context().covers(minted.dot);
-        invariants.check("I-MINT", is_new_dot).map_err(WriteFailure::Breach)?;
-        invariants.check("I-CONVERGE", object.is_canonical()).map_err(WriteFailure::Breach)?;
+        invariants.check("I-MINT", is_new_dot).map_err(ReplicaError::Breach)?;
+        invariants.check("I-CONVERGE", object.is_canonical()).map_err(ReplicaError::Breach)?;
 
         let versioned = VersionedWrite::encode(object, minted.dot, false, epoch);
         check_limits(local, write, &versioned)?;
@@ -202,14 +202,14 @@ impl Shard {
         LocalWrite { change, rules, .. }: &LocalWrite,
         first_attempt: Option<FirstAttempt>,
         below_attempts: Stamp,
-    ) -> Result<Option<Dot>, WriteFailure> {
+    ) -> Result<Option<Dot>, ReplicaError> {
         let Some((id, fingerprint)) = change.request else { return Ok(None) };
         let window = rules.idempotency_window;
 
         // Allow for the clock drift of the node that handled the original request.
         if let Some(found) = local.recent().find(id, self.env.clock.wall(), window + self.drift) {
             if found.fingerprint != fingerprint {
-                return Err(ReplicaError::IdempotencyReused.into());
+                return Err(ReplicaError::IdempotencyReused);
             }
             return Ok(Some(local.sibling_of(found).unwrap_or(found.dot)));
         }
@@ -223,7 +223,7 @@ impl Shard {
             let may_be_trimmed = first.0.max(below_attempts.wall()) + window <= newest;
             let evicted_until = local.recent().evicted_until(below_attempts);
             if may_be_trimmed || first.may_be_forgotten(self.env.clock.wall(), window, evicted_until) {
-                return Err(WriteFailure::Rejected(Rejection::RetryTooOld));
+                return Err(ReplicaError::Rejected(Rejection::RetryTooOld));
             }
         }
         Ok(None)
@@ -235,7 +235,7 @@ impl Shard {
         minter: &DotSource,
         local: &Object,
         write: &LocalWrite,
-    ) -> Result<(Wall, Stamp), WriteFailure> {
+    ) -> Result<(Wall, Stamp), ReplicaError> {
         if Some(minter.era) != self.era {
             self.era = Some(minter.era);
             self.clock = NodeClock::starting_after(minter.clock_base);
@@ -243,7 +243,7 @@ impl Shard {
 
         let wall = self.time_of_write(local, write)?;
         if write.expiry == ExpiryChange::Touch && !local.is_live(wall) {
-            return Err(WriteFailure::Rejected(Rejection::NoValue));
+            return Err(ReplicaError::Rejected(Rejection::NoValue));
         }
         self.isolated_writes.mark(self, &write.place, wall)?;
 
@@ -257,7 +257,7 @@ impl Shard {
         }
         if !lease.covers(reading) {
             // The clock was reset concurrently. The next write will use the new one.
-            return Err(ReplicaError::Barred(WriteBlockReason::ClockDrift).into());
+            return Err(ReplicaError::Barred(WriteBlockReason::ClockDrift));
         }
         Ok((wall, reading))
     }

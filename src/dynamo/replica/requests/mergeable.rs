@@ -2,35 +2,10 @@
 
 use crate::dynamo::replica::shard::Shard;
 use crate::dynamo::replica::{LocalWrite, ReplicaError, VersionedWrite};
-use crate::platform::metrics::Breach;
 use crate::protocol::causality::Object;
-use crate::protocol::causality::mergeable::{Applied, Command, Rejection, Writer};
+use crate::protocol::causality::mergeable::{Applied, Command, Writer};
 use crate::protocol::gc::GcState;
 use crate::protocol::types::Stamp;
-
-/// The reason why a client's write got no version. [`ReplicaError`] is a released type that cannot gain a variant.
-#[derive(Clone, Debug)]
-pub(crate) enum WriteFailure {
-    Replica(ReplicaError),
-    Rejected(Rejection),
-    Breach(Breach),
-}
-
-impl From<ReplicaError> for WriteFailure {
-    fn from(error: ReplicaError) -> Self {
-        Self::Replica(error)
-    }
-}
-
-impl From<WriteFailure> for ReplicaError {
-    fn from(failure: WriteFailure) -> Self {
-        match failure {
-            WriteFailure::Replica(error) => error,
-            WriteFailure::Rejected(rejection) => Self::Malformed(rejection.to_string()),
-            WriteFailure::Breach(breach) => Self::Malformed(breach.to_string()),
-        }
-    }
-}
 
 impl Shard {
     pub(super) fn apply_update(
@@ -39,21 +14,21 @@ impl Shard {
         write: &LocalWrite,
         command: &Command,
         writer: Writer,
-    ) -> Result<VersionedWrite, WriteFailure> {
+    ) -> Result<VersionedWrite, ReplicaError> {
         let epoch = self.epoch(write.place.partition);
-        let minted = match command.apply(local, &write.change, writer).map_err(WriteFailure::Rejected)? {
+        let minted = match command.apply(local, &write.change, writer).map_err(ReplicaError::Rejected)? {
             Applied::Replayed(dot) => return Ok(VersionedWrite::encode(local.clone(), dot, true, epoch)),
             Applied::Written(minted) => minted,
         };
         if minted.dot.stamp == Stamp(u64::MAX) {
-            return Err(ReplicaError::EndOfTime.into());
+            return Err(ReplicaError::EndOfTime);
         }
 
         let (object, _) = self.gc_states.strip_collected(&write.place, minted.object, GcState::strip_outgoing);
         let versioned = VersionedWrite::encode(object, minted.dot, false, epoch);
         let bytes = versioned.record.len();
         if bytes > write.max_object && versioned.object.siblings().len() > local.siblings().len() {
-            return Err(ReplicaError::ObjectTooLarge { bytes, most: write.max_object }.into());
+            return Err(ReplicaError::ObjectTooLarge { bytes, most: write.max_object });
         }
 
         self.metrics.replica.minted.inc();

@@ -80,7 +80,7 @@ impl Replica {
 
     /// Returns the result of [`Replica::read`] if it is available without disk I/O or a storage thread.
     #[must_use]
-    pub fn read_cached(&self, place: &Place) -> Option<Result<Option<Bytes>, ReplicaError>> {
+    pub(crate) fn read_cached(&self, place: &Place) -> Option<Result<Option<Bytes>, ReplicaError>> {
         self.read_cached_with_digest(place).map(|(found, _)| found)
     }
 
@@ -126,7 +126,7 @@ impl Replica {
     }
 
     /// Reads a record for another replica's recovery, even from an unsynced partition. Must not count toward a quorum.
-    pub async fn read_for_recovery(&self, place: Place) -> Result<Option<Bytes>, ReplicaError> {
+    pub(crate) async fn read_for_recovery(&self, place: Place) -> Result<Option<Bytes>, ReplicaError> {
         if let Some((found, _)) = self.cached(&place) {
             return Ok(found);
         }

@@ -17,7 +17,7 @@ use crate::dynamo::replica::upkeep::scan::{end_of, successor};
 use crate::platform::env::{Bug, Clock};
 use crate::platform::storage::{Keyspace, Storage, StorageError};
 use crate::protocol::causality::{decode_object, digest_of_record};
-use crate::protocol::index::{IndexId, IndexVersion};
+use crate::protocol::index::IndexId;
 use crate::protocol::ring::Grid;
 use crate::protocol::types::{Mono, PartitionId, Wall};
 
@@ -138,16 +138,14 @@ impl EntryScan {
         self.partitions.binary_search(&place.partition).is_ok().then_some(place)
     }
 
-    /// Loads a key for its first entry. Its other entries get no record, unless the coordinator may run release 0.6.0.
+    /// Loads a key for its first entry. Its other entries get no record.
     fn load_once(&mut self, storage: &dyn Storage, place: Place) -> Option<LocalListEntry> {
         if let Some(loaded) = self.loaded.get(&place.stored) {
             return loaded.clone();
         }
         let stored = place.stored.clone();
         let listed = self.load(storage, place);
-        if self.index.codec.version != IndexVersion::V1 {
-            self.loaded.insert(stored, listed.as_ref().map(|listed| LocalListEntry { record: None, ..*listed }));
-        }
+        self.loaded.insert(stored, listed.as_ref().map(|listed| LocalListEntry { record: None, ..*listed }));
         listed
     }
 

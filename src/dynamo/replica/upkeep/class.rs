@@ -17,7 +17,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::derived::Changes;
-use super::leaves::{Element, LEAVES_PER_JOB, LeafSums, no_rest};
+use super::leaves::{Element, LEAVES_PER_JOB, LeafSums};
 use super::scan::{Chunk, Span};
 use crate::dynamo::replica::place::{bucket_of, leaf_key};
 use crate::dynamo::replica::shard::Shard;
@@ -168,7 +168,7 @@ impl Shard {
 
 impl Upkeep<'_> {
     /// Returns the buckets whose placement class in this partition differs from `wanted`.
-    pub(crate) async fn misclassified_buckets(
+    pub async fn misclassified_buckets(
         self,
         partition: PartitionId,
         wanted: Arc<BTreeMap<Bucket, u16>>,
@@ -183,18 +183,9 @@ impl Upkeep<'_> {
             .await
     }
 
-    /// Moves a bucket's objects in a partition to the Merkle tree of placement class `class`, if necessary.
-    pub(crate) async fn reclassify(
-        self,
-        partition: PartitionId,
-        bucket: &Bucket,
-        class: u16,
-    ) -> Result<(), ReplicaError> {
-        self.reclassify_paced(partition, bucket, class, no_rest).await
-    }
-
-    /// Like [`Self::reclassify`], but calls `rest` with the time of each step.
-    pub(crate) async fn reclassify_paced<R: Future<Output = ()>>(
+    /// Moves a bucket's objects in a partition to the Merkle tree of placement class `class`, if necessary. Calls `rest`
+    /// with the time of each step.
+    pub(crate) async fn reclassify<R: Future<Output = ()>>(
         self,
         partition: PartitionId,
         bucket: &Bucket,

@@ -30,7 +30,7 @@ const PURGED_KEYS_PER_STEP: usize = 4096;
 const SEEKS_PER_STEP: usize = 64;
 
 /// A shared function of a bucket name, typically a filter.
-pub type BucketFn<T> = Arc<dyn Fn(&Bucket) -> T + Send + Sync>;
+pub(crate) type BucketFn<T> = Arc<dyn Fn(&Bucket) -> T + Send + Sync>;
 
 /// One page of a partition's storage keys and object digests.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -104,7 +104,7 @@ impl Deletion {
 impl Upkeep<'_> {
     /// Assigns new ownership IDs, and thus actor IDs, to partitions in one flush. Dots of the old actors may then be
     /// deleted safely.
-    pub(crate) async fn renew_ownership_ids(self, partitions: Vec<PartitionId>) -> Result<(), ReplicaError> {
+    pub async fn renew_ownership_ids(self, partitions: Vec<PartitionId>) -> Result<(), ReplicaError> {
         self.replica
             .run(PartitionId(0), move |shard| {
                 shard.identity.renew_ownership_ids(&partitions).map_err(|error| shard.commit_failed(&error))
@@ -113,7 +113,7 @@ impl Upkeep<'_> {
     }
 
     /// Durably deletes a partition's objects in the buckets selected by `filter`, and returns their number.
-    pub(crate) async fn forget(self, partition: PartitionId, filter: BucketFn<bool>) -> Result<u64, ReplicaError> {
+    pub async fn forget(self, partition: PartitionId, filter: BucketFn<bool>) -> Result<u64, ReplicaError> {
         let mut next = Some(Bytes::new());
         let mut deleted = 0;
         while let Some(after) = next
@@ -184,7 +184,7 @@ impl Upkeep<'_> {
 
     /// Deletes the listed objects whose digests are unchanged, except in buckets selected by `spared`. Both checks run
     /// on the storage thread, so they cannot race with writes.
-    pub(crate) async fn delete_if_unchanged(
+    pub async fn delete_if_unchanged(
         self,
         partition: PartitionId,
         covered: Vec<(Bytes, Digest)>,
@@ -211,19 +211,8 @@ impl Upkeep<'_> {
         Ok(deleted)
     }
 
-    /// Durably deletes one chunk of a bucket's objects from generations before `generation`. Returns the number deleted
-    /// and whether none remains.
-    pub(crate) async fn drop_before(
-        self,
-        partition: PartitionId,
-        bucket: &Bucket,
-        generation: u64,
-    ) -> Result<(u64, bool), ReplicaError> {
-        let (deleted, next) = self.purge(partition, bucket, generation, PurgeCursor::default()).await?;
-        Ok((deleted, next.is_none()))
-    }
-
-    /// Like [`Self::drop_before`], but continues at `cursor`. Returns the next cursor, or `None` if no object remains.
+    /// Durably deletes one chunk of a bucket's objects from generations before `generation`, from `cursor` on. Returns the
+    /// number deleted and the next cursor, or `None` if no object remains.
     pub(crate) async fn purge(
         self,
         partition: PartitionId,
@@ -259,7 +248,7 @@ impl Upkeep<'_> {
 
     /// Returns one page of keys and digests in `(after, to]`; an empty bound is open. Omits keys with unreadable
     /// digests, so they are never treated as replicated.
-    pub(crate) async fn digests(
+    pub async fn digests(
         self,
         partition: PartitionId,
         after: Bytes,
@@ -295,7 +284,7 @@ impl Upkeep<'_> {
     }
 
     /// Returns whether a rollback was detected and the promises it may have erased still need recovery.
-    pub(crate) fn needs_rollback_recovery(self) -> Result<bool, ReplicaError> {
+    pub fn needs_rollback_recovery(self) -> Result<bool, ReplicaError> {
         Ok(self.replica.storage().get(Keyspace::Meta, meta_keys::ROLLBACK_PENDING)?.is_some())
     }
 

@@ -19,7 +19,7 @@ use super::census::{Contribution, DueKey, Task, first_expiry_row};
 use super::class::Classes;
 use super::delete::Deletion;
 use super::expiry_holds::ExpiryHolds;
-use super::leaves::{decode_sum, no_rest};
+use super::leaves::decode_sum;
 use crate::dynamo::replica::place::leaf_key;
 use crate::dynamo::replica::secondary::ENTRIES_PER_JOB;
 use crate::dynamo::replica::shard::Shard;
@@ -38,19 +38,9 @@ const MAX_BYTES_PER_JOB: usize = 4 << 20;
 const MAX_CLEARED_LEAVES: usize = 2048;
 
 impl<'a> Upkeep<'a> {
-    /// Durably removes one chunk of expired objects. Returns the number removed and the cursor to pass as `after` next,
-    /// which is empty at first. Does nothing while this node's clock is unconfirmed.
+    /// Durably removes one chunk of the expired objects that the census has reached. Returns the number removed and the
+    /// cursor to pass as `after` next, which is empty at first. Does nothing while this node's clock is unconfirmed.
     pub(crate) async fn expire(
-        self,
-        partition: PartitionId,
-        after: Bytes,
-    ) -> Result<(u64, Option<Bytes>), ReplicaError> {
-        self.complete_census(partition, no_rest).await?;
-        self.expire_counted(partition, after).await
-    }
-
-    /// Like [`Self::expire`], but leaves the objects that the census has not reached.
-    pub(crate) async fn expire_counted(
         self,
         partition: PartitionId,
         after: Bytes,
@@ -250,7 +240,7 @@ mod tests {
     /// Writes a value that expired long ago.
     async fn put_expired(node: &TestReplica, key: &str, value: &str) {
         let mut request = node.request(key, value);
-        request.write.payload.expires_at = Some(Wall(36_000_000));
+        request.change.payload.expires_at = Some(Wall(36_000_000));
         assert_eq!(node.mint(request).await.unwrap().1, Ok(true));
     }
 

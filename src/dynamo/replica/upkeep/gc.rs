@@ -29,7 +29,7 @@ use std::sync::{Arc, RwLockReadGuard};
 
 use bytes::Bytes;
 
-pub use self::candidates::GcCandidates;
+pub(crate) use self::candidates::GcCandidates;
 use super::class::bucket_prefix_of;
 use super::delete::BucketFn;
 use crate::dynamo::replica::health::Health;
@@ -250,14 +250,14 @@ impl GcStates {
 
 /// The replica's GC epochs, and its steps of a GC round.
 #[derive(Clone, Copy)]
-pub(crate) struct Gc<'a> {
+pub struct Gc<'a> {
     pub(in crate::dynamo::replica) replica: &'a Replica,
     pub(in crate::dynamo::replica) states: &'a GcStates,
 }
 
 impl Gc<'_> {
     /// Returns the GC epoch that labels reads of a partition. Call it before reading the data.
-    pub(crate) fn epoch(self, partition: PartitionId) -> Epoch {
+    pub fn epoch(self, partition: PartitionId) -> Epoch {
         self.states.read_epoch(partition, &self.replica.inner.health)
     }
 
@@ -268,7 +268,7 @@ impl Gc<'_> {
     }
 
     /// Returns the oldest GC epoch from which a partition accepts data. Call it after reading the data for a reply.
-    pub(crate) fn sealed(self, partition: PartitionId) -> Epoch {
+    pub fn sealed(self, partition: PartitionId) -> Epoch {
         self.states.sealed(partition)
     }
 
@@ -294,13 +294,13 @@ impl Gc<'_> {
     }
 
     /// Returns the partition's GC status, which the GC coordinator requests before any other step.
-    pub(crate) fn rounds(self, partition: PartitionId) -> GcStatus {
+    pub fn rounds(self, partition: PartitionId) -> GcStatus {
         let epoch = self.states.epoch(partition);
         GcStatus { epoch, ..self.states.of(partition).map_or_else(GcStatus::default, |gc_state| gc_state.status()) }
     }
 
     /// Returns the partitions with a GC round that still has to be completed.
-    pub(crate) fn unfinished_rounds(self) -> Vec<PartitionId> {
+    pub fn unfinished_rounds(self) -> Vec<PartitionId> {
         let states = self.states.read();
         states.iter().filter(|(_, gc_state)| gc_state.is_sealing()).map(|(partition, _)| *partition).collect()
     }
@@ -313,7 +313,7 @@ impl Gc<'_> {
 
     /// Returns whether collected dots are still filtered from incoming objects. Another GC round, even an empty one,
     /// ends that.
-    pub(crate) fn still_filters_dots(self, partition: PartitionId) -> bool {
+    pub fn still_filters_dots(self, partition: PartitionId) -> bool {
         self.states.of(partition).is_some_and(|gc_state| gc_state.has_dropped_dots())
     }
 
@@ -352,13 +352,9 @@ impl Gc<'_> {
         (Bytes::from_static(meta_keys::GC_SINCE), Bytes::copy_from_slice(&version.to_be_bytes()))
     }
 
-    /// Resets the GC rounds of a partition gained in `layout`, discarding any from earlier ownership.
+    /// Resets the GC rounds of a partition gained in `layout`, discarding any from earlier ownership. The caller must flush
+    /// before it adopts the layout.
     pub(crate) async fn begin_ownership(self, partition: PartitionId, layout: u64) -> Result<(), ReplicaError> {
-        self.update_gc_state(partition, move |_, gc_state| gc_state.begin_ownership(layout)).await
-    }
-
-    /// Like [`Self::begin_ownership`], but the caller must flush before it adopts the layout.
-    pub(crate) async fn prepare_ownership(self, partition: PartitionId, layout: u64) -> Result<(), ReplicaError> {
         self.change_gc_state(partition, Durability::Os, move |_, gc_state| gc_state.begin_ownership(layout)).await
     }
 
@@ -370,7 +366,7 @@ impl Gc<'_> {
     /// Marks a GC round if the local objects match its list exactly. `live` is the newest layout version, if all live
     /// layouts give the partition the same replicas.
     /// `owns` returns whether this node replicates a bucket in the partition.
-    pub(crate) async fn mark(
+    pub async fn mark(
         self,
         partition: PartitionId,
         round: GcRound,
@@ -390,7 +386,7 @@ impl Gc<'_> {
 
     /// Stops accepting hints read before `epoch` and returns whether none remains. Reference hints do not count,
     /// because their data is read at delivery.
-    pub(crate) async fn drain(self, partition: PartitionId, epoch: Epoch) -> Result<bool, ReplicaError> {
+    pub async fn drain(self, partition: PartitionId, epoch: Epoch) -> Result<bool, ReplicaError> {
         self.update_gc_state(partition, move |_, gc_state| gc_state.drain(epoch)).await?;
         self.replica.run(partition, move |shard| shard.has_no_hints_before(partition, epoch)).await?
     }
@@ -402,11 +398,7 @@ impl Gc<'_> {
 
     /// Seals a marked GC round. Fails while the partition is unsynced or a listed key is quarantined, because the
     /// marked tombstones may have been lost.
-    pub(crate) async fn seal(
-        self,
-        partition: PartitionId,
-        id: GcRoundId,
-    ) -> Result<Result<(), NoSuchRound>, ReplicaError> {
+    pub async fn seal(self, partition: PartitionId, id: GcRoundId) -> Result<Result<(), NoSuchRound>, ReplicaError> {
         let sealed = self.update_gc_state(partition, move |shard, gc_state| {
             if gc_state.status().rounds.get(&id) == Some(&GcStage::Marked)
                 && !shard.env.buggify.breaks(bugs::SEAL_WITHOUT_VERIFYING)
@@ -474,7 +466,7 @@ impl Gc<'_> {
     }
 
     /// Marks a partition as rolled back, excluding it from quorums until it is resynced from all other replicas.
-    pub(crate) async fn flag_rollback(self, partition: PartitionId) -> Result<(), ReplicaError> {
+    pub async fn flag_rollback(self, partition: PartitionId) -> Result<(), ReplicaError> {
         self.replica
             .run(partition, move |shard| {
                 if shard.health.is_rolled_back(partition) {
@@ -533,7 +525,7 @@ impl Gc<'_> {
 
     /// Removes the tombstones of a sealed GC round and returns the number of keys changed. Later writes get timestamps
     /// above all removed ones.
-    pub(crate) async fn drop_round(
+    pub async fn drop_round(
         self,
         partition: PartitionId,
         id: GcRoundId,

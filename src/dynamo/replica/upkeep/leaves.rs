@@ -291,13 +291,13 @@ impl Upkeep<'_> {
     }
 
     /// Returns a partition's stored Merkle leaves.
-    pub(crate) async fn leaves(self, partition: PartitionId) -> Result<Leaves, ReplicaError> {
+    pub async fn leaves(self, partition: PartitionId) -> Result<Leaves, ReplicaError> {
         self.replica.run_read(partition, move |storage| read_leaves(storage, partition)).await
     }
 
     /// Recomputes Merkle leaves from the index and returns how many were wrong. Skips leaves that cover an unknown
     /// digest. If a wrong leaf was readable, assigns the partition a new ownership ID and marks it for anti-entropy.
-    pub(crate) async fn recompute(self, partition: PartitionId, leaves: BTreeSet<Bytes>) -> Result<u64, ReplicaError> {
+    pub async fn recompute(self, partition: PartitionId, leaves: BTreeSet<Bytes>) -> Result<u64, ReplicaError> {
         self.recompute_paced(partition, leaves, no_rest).await
     }
 

@@ -19,6 +19,6 @@ use super::Replica;
 
 /// The replica's steps of counting, expiry, deletion and scrubbing, which the workers in `repair` drive.
 #[derive(Clone, Copy)]
-pub(crate) struct Upkeep<'a> {
+pub struct Upkeep<'a> {
     pub(in crate::dynamo::replica) replica: &'a Replica,
 }

@@ -146,7 +146,7 @@ impl IndexChunk {
 
 impl Upkeep<'_> {
     /// Verifies one chunk of a partition after key `after`, and quarantines damaged keys.
-    pub(crate) async fn scrub(self, partition: PartitionId, after: Bytes) -> Result<Scrubbed, ReplicaError> {
+    pub async fn scrub(self, partition: PartitionId, after: Bytes) -> Result<Scrubbed, ReplicaError> {
         let span = Span::of(partition).after(&after);
         if !self.replica.inner.health.is_read_only() {
             let classes = Arc::clone(&self.replica.recovery().key_facts(partition).classes);

@@ -59,7 +59,7 @@ impl ReadinessMonitor {
         let others = snapshot.newest().members().iter().filter(|member| member.store != snapshot.me);
         // A process that cannot finish its startup answers heartbeats, but assigns no versions.
         let missing =
-            others.filter(|member| up.get(member.store).is_none_or(|peer| !peer.up || peer.flags().blocks_writes()));
+            others.filter(|member| up.get(member.store).is_none_or(|peer| !peer.up || peer.flags.blocks_writes));
         if self.missing_members_needed(&obstacle, snapshot, missing.collect()).is_empty() {
             return Err(obstacle.to_string());
         }

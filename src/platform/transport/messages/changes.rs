@@ -100,10 +100,10 @@ pub(crate) struct LogPage {
     /// See [`ReadLog::missed_gc_since`]. In ascending order.
     #[prost(uint32, repeated, tag = "8")]
     pub(crate) missed_gc: Vec<u32>,
-    /// Identifies the store's process, within which the log never rewinds. Zero before 0.4.0.
+    /// Identifies the store's process, within which the log never rewinds.
     #[prost(uint64, tag = "9")]
     pub(crate) run: u64,
-    /// Whether `head` is past every write that the store had committed when the request arrived. False before 0.7.0.
+    /// Whether `head` is past every write that the store had committed when the request arrived.
     #[prost(bool, tag = "10")]
     pub(crate) has_all_commits: bool,
 }
@@ -127,7 +127,7 @@ pub(crate) struct LogHead {
     /// `None` if the store's newest layout does not have the feed.
     #[prost(uint64, optional, tag = "1")]
     pub(crate) head: Option<u64>,
-    /// The entries after the offset in the request. Absent before 0.4.0, and if they cannot be read.
+    /// The entries after the offset in the request. Absent if they cannot be read.
     #[prost(message, optional, tag = "2")]
     pub(crate) growth: Option<LogGrowth>,
 }

@@ -1,4 +1,5 @@
-//! A forwarded write with the options of release 0.8.0. [`ForwardedWrite`] is a released type that cannot gain a field.
+//! A forwarded write with an expiry time or the age of a retry. A peer of protocol 2 would ignore such fields in a
+//! [`ForwardedWrite`], so they have their own message.
 
 use super::extension::{Extension, forwarded_writes};
 use super::{ForwardedWrite, Reply};

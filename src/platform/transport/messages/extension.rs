@@ -1,9 +1,7 @@
 //! Named peer messages, which can be added without changing [`RequestBody`], [`ReplyBody`] or any transport.
 //!
-//! Those enums are exhaustive public API, and applications implement `Transport` over them. An extension therefore
-//! travels in a message that every transport already carries: a hint read of the reserved bucket `/NAME`, whose key is
-//! the encoded request. No real bucket name contains a slash, so a node that predates extensions refuses the read and
-//! changes nothing. Only this file depends on that encoding.
+//! Protocol 2 has no frame for them, so an extension travels as a hint read of the reserved bucket `/NAME`, whose key is
+//! the encoded request. No real bucket name contains a slash. Only this file depends on that encoding.
 
 use bytes::Bytes;
 use prost::Message;

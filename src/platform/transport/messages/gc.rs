@@ -7,8 +7,6 @@ use crate::protocol::causality::Dot;
 use crate::protocol::gc::{Epoch, GcCandidate, GcRound, GcRoundId, GcStage, GcStatus};
 use crate::protocol::types::{ActorId, Digest, Stamp};
 
-pub use crate::platform::transport::compat::messages_gc_aliases::*;
-
 /// Request to run one step of a GC round on a partition.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct GcRequest {
@@ -19,7 +17,7 @@ pub struct GcRequest {
     #[prost(uint64, tag = "2")]
     pub sealed: u64,
     /// Step to run.
-    #[prost(enumeration = "CollectStep", tag = "3")]
+    #[prost(enumeration = "GcRequestStep", tag = "3")]
     pub step: i32,
     /// Round ID, or `None` for a status query.
     #[prost(message, optional, tag = "4")]
@@ -181,7 +179,7 @@ impl GcRequest {
 
     /// Creates a request for a step of an already marked round.
     #[must_use]
-    pub fn of_round(partition: u32, sealed: Epoch, step: GcRequestStep, id: GcRoundId) -> Self {
+    pub(crate) fn of_round(partition: u32, sealed: Epoch, step: GcRequestStep, id: GcRoundId) -> Self {
         Self { step: step.into(), round: Some(id.into()), ..Self::status_query(partition, sealed) }
     }
 

@@ -13,8 +13,6 @@ use crate::protocol::membership::{
 };
 use crate::protocol::types::{NodeId, whole_millis};
 
-pub use crate::platform::transport::compat::messages_gossip_aliases::*;
-
 /// Gossip request.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Gossip {

@@ -61,7 +61,7 @@ fn an_exchange_over_the_wire_makes_two_views_equal() {
     assert_eq!(round_trip_reply(None.into()), GossipReplyBody::Same(Same {}));
 }
 
-/// Pins the encoding, so that messages from older nodes stay readable.
+/// Pins the encoding, so that messages from the previous release stay readable.
 #[test]
 fn golden_bytes() {
     let known = membership::DigestEntry {

@@ -1,6 +1,6 @@
 //! The layouts, deadline and trace of a peer request, and their encoding in a [`Request`].
 //!
-//! [`Request`] is a released type that cannot gain a field, so a span ID follows the layout versions in
+//! In protocol 2, a span ID follows the layout versions in
 //! [`Request::also`]. Only this module reads that list. Other code uses a [`RequestHeader`].
 
 use std::borrow::Cow;
@@ -68,7 +68,7 @@ impl Request {
 
     /// Attaches a trace ID to the request.
     #[must_use]
-    pub fn traced(mut self, trace: Option<TraceId>) -> Self {
+    pub(crate) fn traced(mut self, trace: Option<TraceId>) -> Self {
         self.set_trace(trace);
         self
     }

@@ -12,8 +12,6 @@ use thiserror::Error;
 use crate::protocol::paxos;
 use crate::protocol::types::{NodeId, StoreId};
 
-pub use crate::platform::transport::compat::messages_layouts_aliases::*;
-
 /// Request for the layout history and the members' progress.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Layouts {

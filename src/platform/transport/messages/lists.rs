@@ -4,7 +4,6 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::extension::Extension;
-pub use crate::platform::transport::compat::messages_lists_aliases::*;
 use crate::protocol::types::ListRange;
 
 /// Request for a page of a bucket's keys from one replica.
@@ -100,7 +99,7 @@ pub struct UnlistedPartition {
     #[prost(uint32, tag = "1")]
     pub partition: u32,
     /// Reason code.
-    #[prost(enumeration = "super::Refusal", tag = "2")]
+    #[prost(enumeration = "super::RefusalCode", tag = "2")]
     pub why: i32,
 }
 
@@ -127,7 +126,7 @@ impl From<WireRange> for ListRange {
     }
 }
 
-/// Ways in which a replica may shorten its reply or save a further request. Release 0.5.0 ignores them.
+/// Ways in which a replica may shorten its reply or save a further request.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct ListSavings {
     /// Whether to leave out the record of an expired key, unless it has a lock or a promise.
@@ -153,7 +152,7 @@ pub(crate) struct ListInRange {
     pub(crate) read_layout: u64,
     #[prost(message, required, tag = "4")]
     pub(crate) savings: ListSavings,
-    /// The secondary index whose entries take the place of keys in the range. A cluster with one has no older releases.
+    /// The secondary index whose entries take the place of keys in the range.
     #[prost(fixed64, optional, tag = "5")]
     pub(crate) index: Option<u64>,
 }

@@ -12,8 +12,6 @@ use crate::protocol::merkle::{
 };
 use crate::protocol::types::PartitionId;
 
-pub use crate::platform::transport::compat::messages_merkle_aliases::*;
-
 /// Parameters that both replicas use for a comparison.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct WireCompareParams {

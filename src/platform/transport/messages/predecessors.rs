@@ -5,7 +5,7 @@ use prost::Message;
 
 use super::extension::Extension;
 
-/// The request. A release before 0.7.0 reports it as unsupported.
+/// The request.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct QueryPredecessors {
     #[prost(bytes = "bytes", tag = "1")]

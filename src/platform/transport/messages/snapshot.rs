@@ -5,13 +5,11 @@ use prost::Message;
 
 use crate::protocol::snapshot::{SnapshotRoundId, SnapshotStep};
 
-pub use crate::platform::transport::compat::messages_snapshot_aliases::*;
-
 /// Request for a member to run one snapshot step.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SnapshotStepRequest {
     /// Step to run.
-    #[prost(enumeration = "PartStep", tag = "1")]
+    #[prost(enumeration = "SnapshotRequestStep", tag = "1")]
     pub step: i32,
     /// 16-byte round ID; empty when listing or removing snapshots.
     #[prost(bytes = "bytes", tag = "2")]
@@ -64,7 +62,7 @@ impl From<SnapshotStep> for SnapshotRequestStep {
 impl SnapshotRequestStep {
     /// Returns the corresponding round step, or `None` for list, abort and remove.
     #[must_use]
-    pub const fn of_round(self) -> Option<SnapshotStep> {
+    pub(crate) const fn of_round(self) -> Option<SnapshotStep> {
         match self {
             Self::Open => Some(SnapshotStep::Open),
             Self::Copy => Some(SnapshotStep::Copy),
@@ -78,7 +76,7 @@ impl SnapshotRequestStep {
 impl SnapshotStepRequest {
     /// Creates a request for a step of `round`.
     #[must_use]
-    pub fn of_round(step: SnapshotRequestStep, round: SnapshotRoundId, name: &str, layout: u64) -> Self {
+    pub(crate) fn of_round(step: SnapshotRequestStep, round: SnapshotRoundId, name: &str, layout: u64) -> Self {
         let round = Bytes::copy_from_slice(&round.0.to_be_bytes());
         Self { step: step.into(), round, name: name.to_owned(), layout, ..Self::default() }
     }

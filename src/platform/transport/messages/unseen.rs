@@ -1,7 +1,7 @@
 //! The mark in an ack whose replica has a sibling that the write had not seen.
 //!
-//! [`WriteAck`] is a released type that cannot gain a field, so the mark follows its layout versions. No layout has that
-//! version, and an older coordinator ignores it.
+//! In protocol 2, the mark follows its layout versions. No layout has that
+//! version.
 
 use super::WriteAck;
 

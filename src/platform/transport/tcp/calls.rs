@@ -178,10 +178,7 @@ impl ConnectionHandle {
     }
 
     fn describe_excess(&self, what: &str, length: usize) -> String {
-        format!(
-            "{what} of {length} bytes exceeds the message limit of {}; upgrade {} if it runs 0.4.0 or older",
-            self.limits.message, self.peer.name
-        )
+        format!("{what} of {length} bytes exceeds the message limit of {}", self.limits.message)
     }
 
     /// Queues an empty control frame. Only the connection task calls this, so no wakeup is needed.
@@ -272,7 +269,7 @@ impl ConnectionHandle {
         drop(state);
         for waiting in slots.into_iter().flatten() {
             let unseen = waiting.batch >= batch;
-            let error = if unseen { CallError::NotSent(reason.to_owned()) } else { CallError::Lost(reason.to_owned()) };
+            let error = if unseen { CallError::not_sent(reason) } else { CallError::Lost(reason.to_owned()) };
             drop(waiting.reply.send(Err(error)));
         }
     }

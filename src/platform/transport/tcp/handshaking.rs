@@ -2,23 +2,28 @@
 
 use std::sync::Arc;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::net::Stream;
 #[cfg(feature = "tls")]
 use super::tls;
-use super::{Identity, Inner};
+use super::{Identity, Inner, release_gate};
 use crate::platform::transport::counters::count;
 use crate::platform::transport::frame::{self, Frame, FrameKind, UNAUTHENTICATED_CAP};
-use crate::platform::transport::handshake::{Handshake, HandshakeError, HandshakeStep, Nonce, Role};
-use crate::platform::transport::{CallError, Hello};
+use crate::platform::transport::handshake::{
+    Greeting, Handshake, HandshakeError, HandshakeStep, Nonce, PREVIOUS_PROTOCOL, Role,
+};
+use crate::platform::transport::{CallError, Hello, Rejection, RejectionCause};
 
-/// Connection that has completed its handshake.
+/// Connection whose peer has proved that it knows the cluster secret.
 pub(super) struct AuthenticatedStream {
     pub(super) peer: Arc<Hello>,
+    protocol: u16,
     /// The size of the largest message that the peer accepts.
-    pub(super) max_message: usize,
+    pub(super) max_message: Option<usize>,
+    /// The proof that the dialler still waits for.
+    welcome: Option<Bytes>,
     pub(super) stream: Box<dyn Stream>,
     /// Bytes read beyond the handshake.
     pub(super) input: BytesMut,
@@ -27,14 +32,13 @@ pub(super) struct AuthenticatedStream {
 /// Runs the handshake with a timeout, as the dialler if `dialled` is set and otherwise as the listener. No request has
 /// been sent yet, so an error proves non-delivery.
 pub(super) async fn open(
-    inner: &Inner,
+    inner: &Arc<Inner>,
     dialled: Option<&str>,
     identity: &Identity,
     stream: Box<dyn Stream>,
 ) -> Result<AuthenticatedStream, CallError> {
-    let result =
-        inner.env.timeout(inner.config.handshake_timeout, run_handshake(inner, dialled, identity, stream)).await;
-    let result = result.unwrap_or_else(|_| Err(CallError::NotSent("the handshake timed out".into())));
+    let result = inner.env.timeout(inner.config.handshake_timeout, admit(inner, dialled, identity, stream)).await;
+    let result = result.unwrap_or_else(|_| Err(CallError::not_sent("the handshake timed out")));
     match &result {
         Err(CallError::Rejected(_) | CallError::OtherCluster(_)) => count(&inner.counters.rejected_handshakes),
         Err(_) => count(&inner.counters.failed_handshakes),
@@ -43,7 +47,35 @@ pub(super) async fn open(
     result
 }
 
-async fn run_handshake(
+/// Authenticates the peer, and completes the handshake if the handler and the release gate accept it.
+async fn admit(
+    inner: &Arc<Inner>,
+    dialled: Option<&str>,
+    identity: &Identity,
+    stream: Box<dyn Stream>,
+) -> Result<AuthenticatedStream, CallError> {
+    let mut opened = authenticate(inner, dialled, identity, stream).await?;
+    if let Err(text) = identity.handler.admit(&opened.peer) {
+        return Err(refuse(&mut opened.stream, text).await);
+    }
+
+    if opened.protocol == PREVIOUS_PROTOCOL
+        && identity.hello.protocol.1 > PREVIOUS_PROTOCOL
+        && let Err(error) = Box::pin(release_gate::check(inner, identity, &opened.peer)).await
+    {
+        // A node takes a refusal as a verdict on its identity, so a check that has no result only closes the connection.
+        let CallError::Rejected(rejection) = error else { return Err(error) };
+        return Err(refuse(&mut opened.stream, rejection.text).await);
+    }
+
+    if let Some(proof) = opened.welcome.take() {
+        send(&mut opened.stream, FrameKind::Proof, &proof).await?;
+    }
+    Ok(opened)
+}
+
+/// Exchanges hellos and proofs, except for the listener's proof.
+pub(super) async fn authenticate(
     inner: &Inner,
     dialled: Option<&str>,
     identity: &Identity,
@@ -57,40 +89,31 @@ async fn run_handshake(
             None => tls::accept(inner, stream, &mut input).await?,
         };
     }
+
     let role = if dialled.is_some() { Role::Dialler } else { Role::Listener };
-    let mut handshake = Handshake::new(role, identity.hello.clone(), inner.secrets.load_full(), nonce(inner))
-        .and_then(|handshake| handshake.accepting(inner.config.max_message))
-        .map_err(rejected)?;
-    if let Some(address) = dialled.filter(|address| identity.handler.lists(address)) {
-        handshake = handshake
-            .to_member(address)
-            .and_then(|handshake| handshake.with_member_since(identity.handler.member_since()))
-            .map_err(rejected)?;
-    }
+    let greeting = Greeting::of(&*identity.handler, dialled, Some(inner.config.max_message));
+    let mut handshake =
+        Handshake::new(role, identity.hello.clone(), inner.secrets.load_full(), nonce(inner), &greeting)
+            .map_err(|error| CallError::rejected(RejectionCause::Other, error.to_string()))?;
     if role == Role::Dialler {
         send(&mut stream, FrameKind::Hello, &handshake.hello()).await?;
     }
+
     loop {
         let frame = receive(inner, dialled, &mut stream, &mut input).await?;
         match handshake.receive(frame.kind, &frame.body) {
             Ok(HandshakeStep::Send(kind, body)) => send(&mut stream, kind, &body).await?,
-            Ok(HandshakeStep::Verified { peer, protocol: _, welcome }) => {
-                if let Err(text) = identity.handler.admit(&peer) {
-                    return Err(refuse(&mut stream, &text).await);
-                }
-                if let Some(proof) = welcome {
-                    send(&mut stream, FrameKind::Proof, &proof).await?;
-                }
-                return Ok(AuthenticatedStream { peer, max_message: handshake.peer_max_message(), stream, input });
+            Ok(HandshakeStep::Verified { peer, protocol, max_message, welcome }) => {
+                return Ok(AuthenticatedStream { peer, protocol, max_message, welcome, stream, input });
             }
             Err(HandshakeError::RefusedElsewhere(text)) => return Err(CallError::OtherCluster(text)),
-            Err(error @ HandshakeError::Refused(_)) => return Err(rejected(error)),
-            Err(HandshakeError::OtherCluster { mine, stranger }) => {
-                identity.handler.overhear_member(&stranger, handshake.peer_member_since());
-                let error = HandshakeError::OtherCluster { mine, stranger };
-                return Err(refuse(&mut stream, &error.to_string()).await);
+            Err(HandshakeError::Refused(rejection)) => return Err(CallError::Rejected(rejection)),
+            Err(error) => {
+                if let HandshakeError::OtherCluster { foreign, .. } = &error {
+                    identity.handler.overhear(foreign);
+                }
+                return Err(refuse(&mut stream, error.to_string()).await);
             }
-            Err(error) => return Err(refuse(&mut stream, &error.to_string()).await),
         }
     }
 }
@@ -103,32 +126,28 @@ fn nonce(inner: &Inner) -> Nonce {
     nonce
 }
 
-fn rejected(error: HandshakeError) -> CallError {
-    CallError::Rejected(error.to_string())
-}
-
 /// Sends the refusal to the peer on a best-effort basis and returns it as an error.
-async fn refuse(stream: &mut Box<dyn Stream>, text: &str) -> CallError {
+async fn refuse(stream: &mut Box<dyn Stream>, text: String) -> CallError {
     let cut = text.floor_char_boundary(UNAUTHENTICATED_CAP.min(text.len()));
     if send(stream, FrameKind::Refused, &text.as_bytes()[..cut]).await.is_ok() {
         // Closing with unread input would send a TCP reset, which can overtake the refusal.
         drop(stream.shutdown().await);
     }
-    CallError::Rejected(text.to_owned())
+    CallError::Rejected(Rejection::decode(text))
 }
 
-async fn send(stream: &mut Box<dyn Stream>, kind: FrameKind, body: &[u8]) -> Result<(), CallError> {
+pub(super) async fn send(stream: &mut Box<dyn Stream>, kind: FrameKind, body: &[u8]) -> Result<(), CallError> {
     let mut out = Vec::new();
     frame::put(&mut out, kind, false, 0, body);
     let written = async {
         stream.write_all(&out).await?;
         stream.flush().await
     };
-    written.await.map_err(|error| CallError::NotSent(format!("handshake: {error}")))
+    written.await.map_err(|error| CallError::not_sent(format!("handshake: {error}")))
 }
 
 #[cfg_attr(not(feature = "tls"), allow(unused_variables, reason = "only TLS errors name the address"))]
-async fn receive(
+pub(super) async fn receive(
     inner: &Inner,
     dialled: Option<&str>,
     stream: &mut Box<dyn Stream>,
@@ -141,18 +160,18 @@ async fn receive(
             Err(error) => {
                 let checksum = error == frame::FrameError::Checksum;
                 count(if checksum { &inner.counters.bad_checksums } else { &inner.counters.bad_frames });
-                return Err(CallError::NotSent(format!("handshake: {error}")));
+                return Err(CallError::not_sent(format!("handshake: {error}")));
             }
         }
         input.reserve(UNAUTHENTICATED_CAP);
         match stream.read_buf(input).await {
-            Ok(0) => return Err(CallError::NotSent("the peer closed the connection during the handshake".into())),
+            Ok(0) => return Err(CallError::not_sent("the peer closed the connection during the handshake")),
             Ok(_) => {}
             // In TLS 1.3, the dialler learns from its first read that its certificate was rejected.
             #[cfg(feature = "tls")]
             Err(error) => return Err(tls::io_failure(inner, dialled, &error)),
             #[cfg(not(feature = "tls"))]
-            Err(error) => return Err(CallError::NotSent(format!("handshake: {error}"))),
+            Err(error) => return Err(CallError::not_sent(format!("handshake: {error}"))),
         }
     }
 }

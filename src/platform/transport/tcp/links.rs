@@ -9,12 +9,12 @@ use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
 
 use super::calls::ConnectionHandle;
-use super::handshaking;
 use super::resolver::Resolver;
 use super::{Inner, LinkEvent, Stream, TcpConfig};
+use super::{handshaking, release_gate};
 use crate::platform::env::{BoxFuture, Env};
 use crate::platform::transport::counters::{GaugeGuard, count};
-use crate::platform::transport::{CallError, NO_LISTENER};
+use crate::platform::transport::{CallError, Unsent};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, whole_micros};
 
@@ -30,6 +30,8 @@ type Attempt = watch::Receiver<Option<Result<Arc<ConnectionHandle>, CallError>>>
 /// All connections to one address.
 pub(super) struct Peer {
     pub(super) address: String,
+    /// The release gate's verdict on the last process at this address.
+    pub(super) release_verdict: Mutex<Option<release_gate::Verdict>>,
     links: Vec<Link>,
     resolver: Resolver,
     next: AtomicUsize,
@@ -56,6 +58,7 @@ impl Peer {
         let links = std::iter::repeat_with(link).take(config.connections).collect();
         Self {
             address: address.to_owned(),
+            release_verdict: Mutex::default(),
             links,
             resolver: Resolver::default(),
             next: AtomicUsize::new(0),
@@ -99,7 +102,7 @@ impl Peer {
     pub(super) fn redial(&self, inner: &Inner, calls: &Arc<ConnectionHandle>, reason: &str) {
         for link in &self.links {
             if link.close(calls) {
-                link.dial.lock().failed(inner, CallError::NotSent(reason.to_owned()));
+                link.dial.lock().failed(inner, CallError::not_sent(reason));
                 calls.retire();
             }
         }
@@ -136,7 +139,7 @@ pub(super) async fn open(
         return Err(CallError::Busy("too many calls are waiting for a connection to this node".into()));
     }
     if inner.stop.is_cancelled() {
-        return Err(CallError::NotSent("this node is stopping".into()));
+        return Err(CallError::not_sent("this node is stopping"));
     }
     let mut attempt = attempt(inner, peer, number)?;
     let outcome = async {
@@ -150,11 +153,11 @@ pub(super) async fn open(
     drop(waiting);
     match outcome {
         Ok(Some(result)) => result,
-        Ok(None) => Err(CallError::NotSent("the connection attempt was cancelled".into())),
+        Ok(None) => Err(CallError::not_sent("the connection attempt was cancelled")),
         Err(_) if peer.resolver.is_blocking() => {
-            Err(CallError::NotSent(format!("still waiting for the DNS lookup of {}", peer.address)))
+            Err(CallError::not_sent(format!("still waiting for the DNS lookup of {}", peer.address)))
         }
-        Err(_) => Err(CallError::NotSent(format!("timed out waiting for a connection to {}", peer.address))),
+        Err(_) => Err(CallError::not_sent(format!("timed out waiting for a connection to {}", peer.address))),
     }
 }
 
@@ -171,7 +174,7 @@ fn attempt(inner: &Arc<Inner>, peer: &Arc<Peer>, number: usize) -> Result<Attemp
         }
     }
     if inner.env.clock.now() < dial.not_before {
-        let unknown = CallError::NotSent("the connection broke".into());
+        let unknown = CallError::not_sent("the connection broke");
         return Err(dial.last.clone().unwrap_or(unknown));
     }
     let (sender, attempt) = watch::channel(None);
@@ -194,19 +197,9 @@ async fn run(
     let identity = inner.identity.load_full();
     let opened = async {
         let Some(identity) = &identity else {
-            return Err(CallError::NotSent("this node's peer transport has not started yet".into()));
+            return Err(CallError::not_sent("this node's peer transport has not started yet"));
         };
-        let stream = connect(&inner, &peer).await.map_err(|error| {
-            count(&inner.counters.failed_dials);
-            let cause = error.to_string();
-            // The operating system may use other words.
-            let lacks_marker = error.kind() == io::ErrorKind::ConnectionRefused && !cause.contains(NO_LISTENER);
-            CallError::NotSent(format!(
-                "connecting to {}: {}",
-                peer.address,
-                if lacks_marker { NO_LISTENER } else { &cause }
-            ))
-        })?;
+        let stream = connect(&inner, &peer).await.inspect_err(|_| count(&inner.counters.failed_dials))?;
         handshaking::open(&inner, Some(&peer.address), identity, stream).await
     };
     let opened = match opened.await {
@@ -216,7 +209,7 @@ async fn run(
                 peer.resolver.rotate();
             }
             let error = match error {
-                CallError::Rejected(text) => CallError::Rejected(format!("{}: {text}", peer.address)),
+                CallError::Rejected(it) => CallError::rejected(it.cause, format!("{}: {it}", peer.address)),
                 CallError::OtherCluster(text) => CallError::OtherCluster(format!("{}: {text}", peer.address)),
                 other => other,
             };
@@ -248,7 +241,7 @@ async fn run(
         if inner.env.clock.now().since(since) >= STABLE_AFTER || retired {
             dial.failures = 0;
         } else {
-            dial.failed(&inner, CallError::NotSent(format!("the connection closed right after opening: {reason}")));
+            dial.failed(&inner, CallError::not_sent(format!("the connection closed right after opening: {reason}")));
         }
     }
     drop(dial);
@@ -257,9 +250,17 @@ async fn run(
     inner.notify_link_event(&peer.address, &LinkEvent::Down(reason.to_string()));
 }
 
+/// Opens a socket to the peer.
+pub(super) async fn connect(inner: &Arc<Inner>, peer: &Peer) -> Result<Box<dyn Stream>, CallError> {
+    connect_to_any(inner, peer).await.map_err(|error| match error.kind() {
+        io::ErrorKind::ConnectionRefused => CallError::NotSent(Unsent::NoListener(peer.address.clone())),
+        _ => CallError::not_sent(format!("connecting to {}: {error}", peer.address)),
+    })
+}
+
 /// Tries each resolved address in order. Each gets half of the remaining time and the last gets all of it, so an
 /// unresponsive address cannot starve the others.
-async fn connect(inner: &Arc<Inner>, peer: &Peer) -> io::Result<Box<dyn Stream>> {
+async fn connect_to_any(inner: &Arc<Inner>, peer: &Peer) -> io::Result<Box<dyn Stream>> {
     let mut found = peer.resolver.resolve(inner, &peer.address).await?.into_iter().peekable();
     let until = inner.env.clock.now() + inner.config.connect_timeout;
     let left = || until.since(inner.env.clock.now());

@@ -25,6 +25,7 @@ mod handshaking;
 mod links;
 mod net;
 mod oversized;
+mod release_gate;
 mod resolver;
 #[cfg(feature = "tls")]
 mod tls;
@@ -47,7 +48,7 @@ pub use self::net::{Listener, Net, Stream, TokioNet};
 use super::counters::{Counters, GaugeGuard, Stats, count};
 use super::handshake::Secrets;
 use super::messages::{Reply, Request};
-use super::{CallError, CallResponse, Handler, Hello, Transport};
+use super::{CallError, CallResponse, Handler, Hello, RejectionCause, Transport};
 use crate::platform::env::{BoxFuture, Env};
 use crate::protocol::pacing::LogLimiter;
 use crate::protocol::types::StoreId;
@@ -275,7 +276,7 @@ impl Transport for TcpTransport {
                     if remote.peer_address != peer.address {
                         peer.redial(&inner, &calls, &text);
                     }
-                    return Err(CallError::Rejected(text));
+                    return Err(CallError::rejected(RejectionCause::Other, text));
                 }
                 let call = match calls.send(&request, now, until) {
                     Ok(call) => call,
@@ -288,7 +289,7 @@ impl Transport for TcpTransport {
                     Reply::decode(body).map_err(|error| CallError::Lost(format!("unreadable reply: {error}")))?;
                 return Ok(CallResponse { from: calls.peer.clone(), reply });
             }
-            Err(CallError::NotSent("every connection ended before the request was queued".into()))
+            Err(CallError::not_sent("every connection ended before the request was queued"))
         })
     }
 
@@ -385,9 +386,9 @@ impl Inner {
         }
     }
 
-    fn limits(&self, peer_max_message: usize) -> Limits {
+    fn limits(&self, peer_max_message: Option<usize>) -> Limits {
         let config = &self.config;
-        let message = config.max_message.min(peer_max_message);
+        let message = config.max_message.min(peer_max_message.unwrap_or(usize::MAX));
         Limits { in_flight: config.max_in_flight, queued_bytes: config.max_queued_bytes, message }
     }
 

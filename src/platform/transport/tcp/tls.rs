@@ -11,10 +11,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use super::net::Stream;
 use super::{Inner, TcpTransport};
 use crate::platform::security::policy::Policy;
-use crate::platform::security::tls::error::{HANDSHAKE_FAILED, TlsError};
+use crate::platform::security::tls::error::TlsError;
 use crate::platform::security::{Security, TlsMode};
-use crate::platform::transport::CallError;
 use crate::platform::transport::frame::{self, FrameKind, UNAUTHENTICATED_CAP};
+use crate::platform::transport::{CallError, Unsent};
 
 /// Size of the buffer below TLS. rustls reads 4 KiB at a time, which would cost several system calls per batch.
 const READ_BUFFER_BYTES: usize = 32 << 10;
@@ -93,7 +93,7 @@ async fn refuse(inner: &Inner, mut stream: Box<dyn Stream>, cause: &TlsError) ->
 pub(super) fn io_failure(inner: &Inner, dialled: Option<&str>, error: &io::Error) -> CallError {
     match TlsError::find(error) {
         Some(cause) => failure(inner, dialled, &cause),
-        None => CallError::NotSent(format!("handshake: {error}")),
+        None => CallError::not_sent(format!("handshake: {error}")),
     }
 }
 
@@ -101,7 +101,7 @@ fn failure(inner: &Inner, dialled: Option<&str>, cause: &TlsError) -> CallError 
     if let Some(security) = &*inner.security.load() {
         security.record_handshake_failure(inner.env.clock.now(), dialled.unwrap_or("a peer"), cause);
     }
-    CallError::NotSent(format!("{HANDSHAKE_FAILED}: {cause}"))
+    CallError::NotSent(Unsent::Tls(cause.to_string()))
 }
 
 fn policy(inner: &Inner) -> Option<Arc<Policy>> {

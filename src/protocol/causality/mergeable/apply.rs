@@ -68,7 +68,7 @@ pub(crate) enum Applied {
 
 /// The reason why an update changed nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub(crate) enum Rejection {
+pub enum Rejection {
     #[error("cannot increment field {0:?}: its value is not an integer")]
     NotAnInteger(String),
     #[error("cannot increment: the result does not fit in a signed 64-bit integer")]

@@ -33,7 +33,7 @@ pub(super) const MAX_ORPHANS: usize = 1024;
 /// Identifies a share by the dot of its first increment.
 pub(super) type ShareId = Dot;
 
-/// Returns the timestamp for the increment of a retry: the last of the millisecond. That marks it within the released
+/// Returns the timestamp for the increment of a retry: the last of the millisecond. That marks it within the stored
 /// format. Another increment that gets such a timestamp only stays in the log for longer.
 pub(super) const fn stamp_of_retry(lowest: Stamp) -> Stamp {
     Stamp(lowest.0 | ((1 << Stamp::LOGICAL_BITS) - 1))
@@ -88,7 +88,7 @@ struct Deduction {
 }
 
 /// The progress of a [fold](super::fold). It is stored in its target's deduction, as a `through` after the share's last
-/// increment and as the time of writing. Older releases apply such a deduction like any other.
+/// increment and as the time of writing.
 #[derive(Clone, Copy, Default)]
 pub(super) struct FoldMark {
     /// The timestamp of the latest step.

@@ -67,6 +67,6 @@ fn dot_clash_keeps_both_values_and_is_reported() {
     let mut both = a.clone();
     assert_eq!(both.merge(&b, &MergeRules::default()), Merged { changed: true, clashes: 1 });
     assert_eq!(values(&both), ["a", "b"]);
-    assert!(both.context_if_single_sibling().is_none(), "clashing values must not count as a single sibling");
+    assert!(!both.is_only_sibling(both.siblings()[0].dot), "clashing values must not count as a single sibling");
     assert!(!both.is_only_sibling(both.siblings()[0].dot));
 }

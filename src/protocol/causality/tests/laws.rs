@@ -1,6 +1,7 @@
 //! Properties of merges, writes, request IDs and version vectors (I-ACK, I-CONCUR, I-CONVERGE).
 
 use super::*;
+use crate::protocol::causality::recent::RECENT_MAX;
 
 fn vector() -> impl Strategy<Value = VersionVector> {
     vec((0..5_u64, 1..6_u64), 0..6)
@@ -160,7 +161,7 @@ fn a_blind_put_supersedes_tombstones_and_never_values() {
         Write { payload: Payload::default(), supersedes: Supersedes::Covered(VersionVector::new()), request: None };
     let concurrent = super::super::write(&one.object, gone, ActorId(1), Stamp(1), Stamp::default(), &rules);
     assert_eq!(concurrent.object.siblings().len(), 2);
-    assert_eq!((concurrent.context(false), concurrent.object.context_if_single_sibling()), (None, None));
+    assert_eq!(concurrent.context(false), None);
     let two = put(&concurrent.object, "two", Supersedes::Tombstones, 1);
     assert_eq!(values(&two.object), ["one", "two"]);
     assert_eq!(two.object.siblings().len(), 2, "the tombstone is gone");

@@ -1,6 +1,8 @@
 //! Unit tests of GC epochs, state transitions, encoding and planning.
 
 use super::*;
+use crate::protocol::gc::codec::GcStateError;
+use crate::protocol::gc::state::UnfinishedGcRound;
 
 fn listed(keys: &[usize]) -> Vec<GcCandidate> {
     let dots = || vec![Dot::new(ActorId(1), Stamp(2))];
@@ -49,7 +51,7 @@ fn mark_requires_live_layout_higher_epoch_and_matching_objects() {
     assert_eq!(state.mark(&round(2, 0), Some(LAYOUT + 1), agrees), Err(GcMarkError::OtherLayout(LAYOUT)));
     assert_eq!(state.mark(&round(2, 0), None, agrees), Err(GcMarkError::OtherLayout(LAYOUT)));
     assert_eq!(state.mark(&round(2, 0), Some(LAYOUT), |_| false), Err(GcMarkError::Differs(vec![stored(0)])));
-    assert!(state.is_blank(), "nothing was changed");
+    assert_eq!(state, GcState::default(), "nothing was changed");
     assert_eq!(state.mark(&round(2, 0), Some(LAYOUT), agrees), Ok(()));
     assert_eq!(state.mark(&round(2, 1), Some(LAYOUT), agrees), Err(GcMarkError::Behind(epoch(2))));
     assert_eq!(state.mark(&round(1, 0), Some(LAYOUT), agrees), Err(GcMarkError::Behind(epoch(2))));
@@ -76,11 +78,11 @@ fn round_progresses_through_mark_drain_seal_and_drop() {
     assert_eq!(state.seal(id), Err(NoSuchRound));
     state.mark(&round, Some(LAYOUT), agrees).unwrap();
     assert_eq!(state.drop_round(id), Err(NoSuchRound), "it is not sealed");
-    assert_eq!(state.check_epoch(Epoch::FIRST), Ok(()));
+    assert_eq!(state.sealed(), Epoch::FIRST);
     state.drain(id.epoch);
     assert_eq!(state.check_new_hint(Epoch::FIRST), Err(StaleEpochError { read: Epoch::FIRST, sealed: id.epoch }));
     state.seal(id).unwrap();
-    assert_eq!(state.check_epoch(Epoch::FIRST), Err(StaleEpochError { read: Epoch::FIRST, sealed: id.epoch }));
+    assert_eq!(state.sealed(), id.epoch);
     assert_eq!(state.to_transfer(), Err(UnfinishedGcRound(id)));
     let mut late = state.clone();
     late.forget(id, true);

@@ -168,7 +168,7 @@ impl World {
 
     fn receive(&mut self, to: usize, frame: &Frame) -> bool {
         let Owner { objects, gc_state, .. } = &mut self.owners[to];
-        if gc_state.check_epoch(frame.epoch).is_err() {
+        if frame.epoch < gc_state.sealed() {
             return false;
         }
         let stripped = gc_state.strip_incoming(&stored(frame.key), &frame.object);

@@ -58,7 +58,7 @@ const DELAY_MASK: u32 = 0x7f;
 pub(super) const MAX_DELAY: Duration = Duration::from_millis((DELAY_MASK * DELAY_MASK) as u64);
 
 impl Report {
-    /// Encodes the report in bits 12 to 29 of a heartbeat's state, which releases before 0.4.0 ignore.
+    /// Encodes the report in bits 12 to 29 of a heartbeat's state.
     pub(crate) fn bits(self) -> u32 {
         let root = |delay: Duration| (delay.min(MAX_DELAY).as_millis() as u32).isqrt();
         let cause = match self.cause {

@@ -3,6 +3,7 @@
 use proptest::collection::vec;
 
 use super::*;
+use crate::protocol::membership::phi::Liveness;
 use crate::protocol::types::StoreId;
 
 const PEER: StoreId = StoreId::from_bits(1);

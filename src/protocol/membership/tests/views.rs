@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::*;
+use crate::protocol::membership::view::FORGET_AFTER;
 
 fn value_of(view: &GossipView, subject: usize, what: &str) -> Option<Bytes> {
     view.get(node(subject)).and_then(|state| state.get(&name(what)).cloned())

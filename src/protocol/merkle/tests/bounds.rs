@@ -1,6 +1,7 @@
 //! Tests of the limits on message size, memory and request count.
 
 use super::*;
+use crate::protocol::merkle::messages::{REPLY_MAX, REQUEST_MAX};
 
 fn name(len: usize, n: u32) -> Vec<u8> {
     let mut name = vec![b'k'; len - 4];

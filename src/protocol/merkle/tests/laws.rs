@@ -7,6 +7,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::protocol::merkle::messages::{REPLY_MAX, REQUEST_MAX};
 
 /// State of a key on one side: version, expiry hour and whether it was written recently.
 type KeyState = Option<(u8, u32, bool)>;

@@ -1,6 +1,7 @@
 //! Tests of hour rollover, unreadable partitions and invalid messages.
 
 use super::*;
+use crate::protocol::merkle::messages::REQUEST_MAX;
 
 fn two_partitions() -> Maps {
     let mut maps = Maps::default();

@@ -9,6 +9,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::protocol::paxos::record::RecordError;
 use crate::protocol::types::{NodeId, StoreId};
 
 const CHAIN: DecisionId = DecisionId([3; 32]);
@@ -109,19 +110,6 @@ fn stores_outside_the_electorate_cannot_vote() {
     assert_eq!(proposer.on_reply(store(0), promised()), ProposerStep::Wait);
     assert_eq!(proposer.on_reply(store(0), promised()), ProposerStep::Wait, "a duplicate promise counts once");
     assert_eq!(proposer.on_reply(store(1), promised()), ProposerStep::Send(accept(1, 1, "a")));
-}
-
-#[test]
-fn voters_are_the_stores_shared_with_the_parent_layout() {
-    let decide = |layout: std::ops::Range<usize>, parent: Option<std::ops::Range<usize>>| {
-        successor_voters(stores(layout), parent.map(stores)).map(|e| (e.stores().collect::<Vec<_>>(), e.majority()))
-    };
-    let all = |range| Some(stores(range).collect::<Vec<_>>());
-    assert_eq!(decide(0..3, None), all(0..3).map(|e| (e, 2)), "layout 1: all");
-    assert_eq!(decide(0..5, Some(0..3)), all(0..3).map(|e| (e, 2)), "joiners wait");
-    assert_eq!(decide(1..5, Some(0..3)), all(1..3).map(|e| (e, 2)), "removed stores do not vote");
-    assert_eq!(decide(3..7, Some(0..3)), all(3..7).map(|e| (e, 3)), "without overlap, all stores vote");
-    assert_eq!(decide(0..0, Some(0..3)), None);
 }
 
 #[test]

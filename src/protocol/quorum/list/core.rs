@@ -28,46 +28,46 @@ pub trait Keys {
 
 /// A request for keys to one replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct KeyRangeRequest {
+pub(crate) struct KeyRangeRequest {
     /// The stream index to pass back with the reply.
-    pub stream: usize,
+    pub(crate) stream: usize,
     /// The replica to query.
-    pub store: StoreId,
+    pub(crate) store: StoreId,
     /// The partitions to list.
-    pub partitions: Vec<PartitionId>,
+    pub(crate) partitions: Vec<PartitionId>,
     /// The exclusive start key; empty to start at the beginning.
-    pub after: Bytes,
+    pub(crate) after: Bytes,
     /// Approximate number of keys to return.
-    pub keys: usize,
+    pub(crate) keys: usize,
     /// Approximate number of bytes to return.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 /// A replica's reply to a request for keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct KeyRangeReply<T> {
+pub(crate) struct KeyRangeReply<T> {
     /// The keys after the requested start key, in order.
-    pub keys: Vec<(Bytes, T)>,
+    pub(crate) keys: Vec<(Bytes, T)>,
     /// The inclusive key up to which the reply is complete, or `None` if there are no more keys.
-    pub whole: Option<Bytes>,
+    pub(crate) whole: Option<Bytes>,
     /// The partitions that the replica could not list.
-    pub unable: Vec<(PartitionId, NoVote)>,
+    pub(crate) unable: Vec<(PartitionId, NoVote)>,
 }
 
 /// A page with every key from the start position to `upto`, except those in `gaps`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ListPage<T> {
+pub(crate) struct ListPage<T> {
     /// The keys, in order.
-    pub keys: Vec<(Bytes, T)>,
+    pub(crate) keys: Vec<(Bytes, T)>,
     /// The key after which the next page starts, or `None` on the last page.
-    pub upto: Option<Bytes>,
+    pub(crate) upto: Option<Bytes>,
     /// The partitions with too few responses. None of their keys is on the page.
-    pub gaps: Vec<Gap>,
+    pub(crate) gaps: Vec<Gap>,
 }
 
 /// The next action for the caller of [`ListCore`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ListStep<T> {
+pub(crate) enum ListStep<T> {
     /// Send these requests, in addition to those in flight.
     Ask(Vec<KeyRangeRequest>),
     /// Wait for a reply or the deadline.
@@ -86,18 +86,18 @@ struct ReplicaStream {
 
 /// The start position and size limits of a page.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PageBounds {
+pub(crate) struct PageBounds {
     /// The exclusive start key; empty to start at the beginning.
-    pub after: Bytes,
+    pub(crate) after: Bytes,
     /// Maximum number of keys.
-    pub keys: usize,
+    pub(crate) keys: usize,
     /// The size in bytes at which the page ends.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 /// The state machine for one page of keys.
 #[derive(Debug)]
-pub struct ListCore<K: Keys> {
+pub(crate) struct ListCore<K: Keys> {
     rules: K,
     wanted: PageBounds,
     cover: Cover,
@@ -120,7 +120,7 @@ pub struct ListCore<K: Keys> {
 impl<K: Keys> ListCore<K> {
     /// Starts a page over all partitions of `cover`. `partitions` is their number.
     #[must_use]
-    pub fn new(rules: K, wanted: PageBounds, cover: Cover, partitions: u32) -> Self {
+    pub(crate) fn new(rules: K, wanted: PageBounds, cover: Cover, partitions: u32) -> Self {
         let all = (0..partitions).map(PartitionId).collect();
         Self {
             rules,
@@ -140,7 +140,11 @@ impl<K: Keys> ListCore<K> {
     }
 
     /// Merges the available keys and returns the next action. See [`Cover::assign`] for `up` and `rank`.
-    pub fn step<R: Ord>(&mut self, up: impl Fn(StoreId) -> bool, rank: impl Fn(StoreId) -> R) -> ListStep<K::Said> {
+    pub(crate) fn step<R: Ord>(
+        &mut self,
+        up: impl Fn(StoreId) -> bool,
+        rank: impl Fn(StoreId) -> R,
+    ) -> ListStep<K::Said> {
         loop {
             for (after, partitions) in std::mem::take(&mut self.unassigned) {
                 let is_late = self.deadline_passed;
@@ -222,7 +226,7 @@ impl<K: Keys> ListCore<K> {
     }
 
     /// Handles a replica's reply.
-    pub fn on_answer(&mut self, stream: usize, answer: KeyRangeReply<K::Said>) {
+    pub(crate) fn on_answer(&mut self, stream: usize, answer: KeyRangeReply<K::Said>) {
         self.streams[stream].in_flight = false;
         let Some(before) = self.merge.complete_up_to(stream).cloned() else { return };
         let KeyRangeReply { mut keys, whole, unable } = answer;
@@ -258,7 +262,7 @@ impl<K: Keys> ListCore<K> {
 
     /// Handles a failed request by reassigning its partitions. A timeout after the page has advanced ends the page
     /// instead: requests get less time as the deadline nears, so the replica may be healthy.
-    pub fn on_failed(&mut self, stream: usize, reason: NoVote) {
+    pub(crate) fn on_failed(&mut self, stream: usize, reason: NoVote) {
         self.streams[stream].in_flight = false;
         if reason == NoVote::TimedOut && self.has_advanced() {
             self.cut_short = true;
@@ -283,14 +287,8 @@ impl<K: Keys> ListCore<K> {
     }
 
     /// Makes the next step finish the page with the keys received so far.
-    pub fn on_deadline(&mut self) {
+    pub(crate) fn on_deadline(&mut self) {
         self.deadline_passed = true;
-    }
-
-    /// Returns whether any partition has too few responding replicas.
-    #[must_use]
-    pub fn has_gaps(&self) -> bool {
-        !self.cover.gaps().is_empty()
     }
 
     fn finish_page(&mut self, upto: Option<Bytes>) -> ListPage<K::Said> {

@@ -7,11 +7,11 @@ use crate::protocol::types::{PartitionId, StoreId};
 
 /// A partition that could not be listed because too few replicas responded.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Gap {
+pub(crate) struct Gap {
     /// The missing partition.
-    pub partition: PartitionId,
+    pub(crate) partition: PartitionId,
     /// The replicas that did not respond, each with the reason.
-    pub silent: Vec<(StoreId, NoVote)>,
+    pub(crate) silent: Vec<(StoreId, NoVote)>,
 }
 
 #[derive(Clone, Debug)]
@@ -60,7 +60,7 @@ impl PartitionCover {
 
 /// A greedy assignment of partitions to as few replicas as possible, preferring the local node.
 #[derive(Clone, Debug)]
-pub struct Cover {
+pub(crate) struct Cover {
     me: StoreId,
     rows: Vec<PartitionCover>,
     /// The stores that get only the partitions that the others cannot cover.
@@ -72,7 +72,7 @@ pub struct Cover {
 impl Cover {
     /// Creates an empty assignment. `requirements` has one entry per partition, in partition order.
     #[must_use]
-    pub fn new(me: StoreId, requirements: impl IntoIterator<Item = Requirement>) -> Self {
+    pub(crate) fn new(me: StoreId, requirements: impl IntoIterator<Item = Requirement>) -> Self {
         let row = |requirement| PartitionCover { requirement, queried: Vec::new(), failed: Vec::new(), is_gap: false };
         Self { me, rows: requirements.into_iter().map(row).collect(), avoided: Vec::new(), tiers: BTreeMap::new() }
     }
@@ -92,7 +92,7 @@ impl Cover {
     ///
     /// # Panics
     /// If there is no such partition.
-    pub fn assign<R: Ord>(
+    pub(crate) fn assign<R: Ord>(
         &mut self,
         partitions: &[PartitionId],
         up: impl Fn(StoreId) -> bool,
@@ -142,7 +142,7 @@ impl Cover {
     ///
     /// # Panics
     /// If there is no such partition.
-    pub fn fail(&mut self, partition: PartitionId, store: StoreId, reason: NoVote) {
+    pub(crate) fn fail(&mut self, partition: PartitionId, store: StoreId, reason: NoVote) {
         let row = &mut self.rows[partition.0 as usize];
         row.queried.retain(|queried| *queried != store);
         if !row.has_failed(store) {
@@ -155,13 +155,13 @@ impl Cover {
     /// # Panics
     /// If there is no such partition.
     #[must_use]
-    pub fn is_gap(&self, partition: PartitionId) -> bool {
+    pub(crate) fn is_gap(&self, partition: PartitionId) -> bool {
         self.rows[partition.0 as usize].is_gap
     }
 
     /// Returns the partitions that cannot be listed.
     #[must_use]
-    pub fn gaps(&self) -> Vec<Gap> {
+    pub(crate) fn gaps(&self) -> Vec<Gap> {
         let gaps = self.rows.iter().zip(0..).filter(|(row, _)| row.is_gap);
         gaps.map(|(row, at)| Gap { partition: PartitionId(at), silent: row.failed.clone() }).collect()
     }

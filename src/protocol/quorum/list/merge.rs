@@ -102,7 +102,7 @@ impl<T> Merge<T> {
 
     /// Returns the key up to which a stream is complete, or `None` if it has ended.
     #[must_use]
-    pub fn complete_up_to(&self, index: usize) -> Option<&Bytes> {
+    pub(crate) fn complete_up_to(&self, index: usize) -> Option<&Bytes> {
         self.streams[index].whole.as_ref()
     }
 
@@ -152,7 +152,7 @@ impl<T> Merge<T> {
 
     /// Returns the key up to which all streams are complete, or `None` if the merge is not waiting for input.
     #[must_use]
-    pub fn reached(&self) -> Option<&Bytes> {
+    pub(crate) fn reached(&self) -> Option<&Bytes> {
         match self.order.first() {
             Some((key, StreamPosition::After, _)) => Some(key),
             _ => None,

@@ -1,6 +1,6 @@
 //! Key listing: chooses replicas and merges their replies into one ordered page.
 //!
-//! Keys are placed by hash, so an ordered listing needs every partition. A [`Cover`] assigns partitions to replicas and
+//! Keys are placed by hash, so an ordered listing needs every partition. A `Cover` assigns partitions to replicas and
 //! reassigns them after failures, and a [`Merge`] combines the replies. Two rules prevent silent omissions:
 //! - A truncated reply reports the key up to which it is complete. The page ends at the lowest such bound unless more
 //!   is fetched.
@@ -16,9 +16,8 @@ mod merge;
 mod tests;
 
 pub(crate) use agreement::compare;
-pub(crate) use core::reply_limits;
-pub use core::{KeyRangeReply, KeyRangeRequest, Keys, ListCore, ListPage, ListStep, PageBounds};
-pub use cover::{Cover, Gap};
-pub use merge::{Merge, MergeStep};
-
-pub use crate::protocol::quorum::compat::list_aliases::*;
+pub use core::Keys;
+pub(crate) use core::{KeyRangeReply, ListCore, ListPage, ListStep, PageBounds, reply_limits};
+pub(crate) use cover::{Cover, Gap};
+pub use merge::Merge;
+pub(crate) use merge::MergeStep;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
+use crate::protocol::quorum::list::core::KeyRangeRequest;
 use crate::protocol::quorum::testing::{ids, owners};
 use crate::protocol::quorum::{Level, NoVote, OwnersIn, RegionOwners, requirement};
 use crate::protocol::types::{PartitionId, StoreId};

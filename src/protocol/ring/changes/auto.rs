@@ -1,7 +1,7 @@
 //! Layout changes that need no operator: admitting joiners, replacing wiped nodes, abandoning failed joins, making new
 //! members voters, and removing members that have finished leaving.
 //!
-//! [`next_auto_change`] computes the change from the observations that the members agree on (see `agreement`); Paxos
+//! `next_auto_change` computes the change from the observations that the members agree on (see `agreement`); Paxos
 //! resolves concurrent proposals. All other changes need an operator command, which `status` suggests.
 //!
 //! `dynamo::cluster::auto_layout` proposes them, with the observations of `dynamo::cluster::member_watch`.
@@ -20,23 +20,21 @@ use crate::protocol::types::StoreId;
 pub(crate) mod agreement;
 pub(crate) mod rescue;
 
-pub use crate::protocol::ring::compat::auto_aliases::*;
-
 /// Downtime after which the change of a joiner that never finished syncing is aborted.
-pub const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
+pub(crate) const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 
 /// The observations from which automatic layout changes are computed.
-pub struct AutoChangeInputs<'a> {
+pub(crate) struct AutoChangeInputs<'a> {
     /// The nodes waiting to join.
-    pub joiners: &'a [Member],
+    pub(crate) joiners: &'a [Member],
     /// Whether joiners are admitted automatically.
-    pub auto_join: bool,
+    pub(crate) auto_join: bool,
     /// Members with partitions that need recovery. The data loss check treats them as lost.
-    pub in_doubt: &'a BTreeSet<StoreId>,
+    pub(crate) in_doubt: &'a BTreeSet<StoreId>,
     /// Newest layout version this node has accepted in Paxos or fenced at, or 0. It will not `sync_ack` an older one.
-    pub pledged: u64,
+    pub(crate) pledged: u64,
     /// Returns how long a member has been down or unable to store data, or `None` if it is available.
-    pub down_for: &'a dyn Fn(StoreId) -> Option<Duration>,
+    pub(crate) down_for: &'a dyn Fn(StoreId) -> Option<Duration>,
 }
 
 /// The reason that a change would not finish, or would fail requests.
@@ -68,7 +66,7 @@ impl AutoChangeInputs<'_> {
 
 /// The reason for an automatic layout change.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum AutoChangeReason {
+pub(crate) enum AutoChangeReason {
     /// The named nodes are waiting to join.
     Join(Vec<String>),
     /// The named nodes were wiped and are rejoining with the same name and address but a new store.
@@ -152,17 +150,7 @@ impl std::fmt::Display for JoinDeclined {
     }
 }
 
-/// Returns the automatic layout change to propose now, if any, and the joiners that cannot be admitted.
-#[must_use]
-pub fn next_auto_change(
-    view: ChainView<'_>,
-    seen: &AutoChangeInputs<'_>,
-) -> (Option<(AutoChangeReason, Layout)>, Vec<JoinDeclined>) {
-    let AutoChange { proposal, declined, .. } = find_auto_change(view, seen);
-    (proposal, declined)
-}
-
-/// The result of [`find_auto_change`].
+/// The result of [`next_auto_change`].
 #[derive(Debug, Default)]
 pub(crate) struct AutoChange {
     pub(crate) proposal: Option<(AutoChangeReason, Layout)>,
@@ -171,8 +159,8 @@ pub(crate) struct AutoChange {
     pub(crate) postponed: Option<NeedsDownMembers>,
 }
 
-/// Like [`next_auto_change`], with the reason that joiners wait.
-pub(crate) fn find_auto_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> AutoChange {
+/// Returns the automatic layout change to propose now, if any, and the joiners that cannot be admitted.
+pub(crate) fn next_auto_change(view: ChainView<'_>, seen: &AutoChangeInputs<'_>) -> AutoChange {
     let newest = view.chain.newest();
     if !view.is_complete() {
         return AutoChange { proposal: unblock_change(view, seen), ..AutoChange::default() };

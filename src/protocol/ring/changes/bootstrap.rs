@@ -20,10 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::protocol::ring::layout::MEMBERS_MAX;
 use crate::protocol::ring::planning::planner;
-use crate::protocol::ring::{BucketSettings, Chain, Grid, Layout, Member, Release};
+use crate::protocol::ring::{BucketSettings, Chain, Grid, Layout, Member};
 use crate::protocol::types::{ClusterId, Wall};
-
-pub use crate::protocol::ring::compat::bootstrap_aliases::*;
 
 /// Contents of a data directory at startup.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -130,18 +128,14 @@ pub struct Bootstrap {
     probe_results: BTreeMap<String, ProbeResult>,
     /// The time at which this round began, if the cluster is a fleet.
     fleet_time: Option<Wall>,
-    /// The lowest release of this node and the empty seeds, if all have reported one.
-    lowest_release: Option<Release>,
     cluster_exists: bool,
 }
 
 /// The circumstances of a start that [`BootstrapParams`] does not describe.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct StartOptions {
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StartOptions {
     /// The current time, if a cluster that this node creates is a fleet.
     pub(crate) fleet_time: Option<Wall>,
-    /// This node's release, if such a cluster has format version 5 unless a seed is too old.
-    pub(crate) lowest_release: Option<Release>,
     /// Whether the node may only join.
     pub(crate) cluster_exists: bool,
 }
@@ -149,16 +143,11 @@ pub(crate) struct StartOptions {
 impl Bootstrap {
     /// Creates the state machine from the data directory's contents and returns the first step.
     #[must_use]
-    pub fn start(me: Member, params: BootstrapParams, directory: DirectoryContents) -> (Self, BootstrapStep) {
-        Self::start_with(me, params, directory, StartOptions::default())
-    }
-
-    /// Like [`Bootstrap::start`], with options.
-    pub(crate) fn start_with(
+    pub fn start(
         me: Member,
         params: BootstrapParams,
         directory: DirectoryContents,
-        StartOptions { fleet_time, lowest_release, cluster_exists }: StartOptions,
+        StartOptions { fleet_time, cluster_exists }: StartOptions,
     ) -> (Self, BootstrapStep) {
         let mut this = Self {
             me,
@@ -168,7 +157,6 @@ impl Bootstrap {
             round: 0,
             probe_results: BTreeMap::new(),
             fleet_time,
-            lowest_release,
             cluster_exists,
         };
 
@@ -219,11 +207,6 @@ impl Bootstrap {
     fn refuse(&mut self, reason: impl Into<String>) -> BootstrapStep {
         self.state = State::Refused;
         BootstrapStep::Refuse { why: reason.into() }
-    }
-
-    /// Records the release of an empty seed. Call before passing on its probe result.
-    pub(crate) fn on_seed_release(&mut self, release: Option<Release>) {
-        self.lowest_release = self.lowest_release.min(release);
     }
 
     /// Starts a new probe round with the seeds spelled as their nodes advertise them.
@@ -324,8 +307,7 @@ impl Bootstrap {
         let layout = planner::initial_layout(cluster_name, *grid, *replicas_max, default_bucket.clone(), members);
         let layout = layout.and_then(|layout| match self.fleet_time {
             Some(now) => layout.into_fleet(now),
-            None if self.lowest_release >= Some(Release::TRAILERS) => layout.into_format_5(),
-            None => Ok(layout),
+            None => layout.into_format_5(),
         });
 
         match layout {
@@ -441,13 +423,18 @@ impl Bootstrap {
 ///
 /// The other cluster must be the older one, because it only lists nodes that were empty when they joined.
 #[must_use]
-pub fn bootstrapped_by_mistake(mine: &Layout, my_address: &str, theirs: ClusterId, dialled: Option<&str>) -> bool {
+pub(crate) fn bootstrapped_by_mistake(
+    mine: &Layout,
+    my_address: &str,
+    theirs: ClusterId,
+    dialled: Option<&str>,
+) -> bool {
     mine.members().len() == 1 && mine.cluster() != theirs && dialled == Some(my_address)
 }
 
 /// Returns the `status` warning for a node that created a single-node cluster because it had no seeds.
 #[must_use]
-pub fn single_node_warning(layout: &Layout, seeds: &[String]) -> Option<&'static str> {
+pub(crate) fn single_node_warning(layout: &Layout, seeds: &[String]) -> Option<&'static str> {
     (seeds.is_empty() && layout.version() == 1 && layout.members().len() == 1).then_some(
         "this node was started without seeds and created a single-node cluster; set node.seeds on nodes that \
          should form one cluster",
@@ -467,7 +454,7 @@ pub(crate) fn max_initial_members(seeds: &[String]) -> usize {
 
 /// Returns whether `seeds` lists no other node. If wiped, such a node creates a new cluster instead of rejoining.
 #[must_use]
-pub fn seedless(seeds: &[String], my_address: &str) -> bool {
+pub(crate) fn seedless(seeds: &[String], my_address: &str) -> bool {
     seeds.iter().all(|seed| seed == my_address)
 }
 
@@ -514,7 +501,8 @@ mod tests {
 
     #[test]
     fn node_without_seeds_bootstraps_alone_and_serves_after_flush() {
-        let (mut node, step) = Bootstrap::start(member(1), terms(&[]), DirectoryContents::Fresh);
+        let (mut node, step) =
+            Bootstrap::start(member(1), terms(&[]), DirectoryContents::Fresh, StartOptions::default());
         let BootstrapStep::Found(chain) = step else { panic!("{step:?}") };
         let layout = chain.newest().clone();
         assert_eq!(layout.members(), [member(1)]);
@@ -528,36 +516,19 @@ mod tests {
 
     #[test]
     fn first_seed_bootstraps_when_all_seeds_are_empty() {
-        let (mut node, step) = Bootstrap::start(member(1), terms(ALL), DirectoryContents::Fresh);
+        let (mut node, step) =
+            Bootstrap::start(member(1), terms(ALL), DirectoryContents::Fresh, StartOptions::default());
         assert_eq!(step, BootstrapStep::Probe { round: 1, seeds: vec!["n2:1".into(), "n3:1".into()] });
         assert_reason(&node.on_probe_result(1, "n2:1", fresh(2, ALL)), "waiting for seed n3:1");
         let BootstrapStep::Found(chain) = node.on_probe_result(1, "n3:1", fresh(3, ALL)) else { panic!() };
         assert_eq!(chain.newest().members(), [member(1), member(2), member(3)]);
-    }
-
-    #[test]
-    fn first_layout_has_format_5_only_if_every_seed_can_read_it() {
-        let new = Some(Release::TRAILERS);
-        for (second, format) in [(new, 5), (Some(Release(0, 5)), 1), (None, 1)] {
-            let (mut node, _) = Bootstrap::start_with(
-                member(1),
-                terms(ALL),
-                DirectoryContents::Fresh,
-                StartOptions { lowest_release: new, ..StartOptions::default() },
-            );
-            node.on_seed_release(second);
-            assert_reason(&node.on_probe_result(1, "n2:1", fresh(2, ALL)), "waiting for seed n3:1");
-            node.on_seed_release(new);
-            let BootstrapStep::Found(chain) = node.on_probe_result(1, "n3:1", fresh(3, ALL)) else { panic!() };
-            assert_eq!(chain.newest().encode()[0], format);
-            assert_eq!(chain.voters().len(), 3);
-        }
+        assert_eq!((chain.newest().encode()[0], chain.voters().len()), (5, 3));
     }
 
     #[test]
     fn bootstrap_expect_takes_the_first_ones_but_all_must_answer() {
         let terms = BootstrapParams { bootstrap_expect: Some(2), ..terms(ALL) };
-        let (mut node, _) = Bootstrap::start(member(1), terms, DirectoryContents::Fresh);
+        let (mut node, _) = Bootstrap::start(member(1), terms, DirectoryContents::Fresh, StartOptions::default());
         assert_reason(&node.on_probe_result(1, "n2:1", fresh(2, ALL)), "waiting for seed n3:1");
         assert_reason(
             &node.on_probe_result(1, "n3:1", ProbeResult::Silent("refused".into())),
@@ -569,7 +540,7 @@ mod tests {
 
     #[test]
     fn answers_of_an_earlier_round_do_not_count() {
-        let (mut node, _) = Bootstrap::start(member(1), terms(ALL), DirectoryContents::Fresh);
+        let (mut node, _) = Bootstrap::start(member(1), terms(ALL), DirectoryContents::Fresh, StartOptions::default());
         node.on_probe_result(1, "n2:1", fresh(2, ALL));
         node.begin_round();
         assert_reason(&node.on_probe_result(2, "n3:1", fresh(3, ALL)), "waiting for seed n2:1");
@@ -578,29 +549,34 @@ mod tests {
 
     #[test]
     fn unmet_bootstrap_conditions_are_reported() {
-        let (mut second, _) = Bootstrap::start(member(2), terms(ALL), DirectoryContents::Fresh);
+        let (mut second, _) =
+            Bootstrap::start(member(2), terms(ALL), DirectoryContents::Fresh, StartOptions::default());
         second.on_probe_result(1, "n1:1", fresh(1, ALL));
         assert_reason(&second.on_probe_result(1, "n3:1", fresh(3, ALL)), "waiting for n1:1, the first");
 
-        let (mut first, _) = Bootstrap::start(member(1), terms(ALL), DirectoryContents::Fresh);
+        let (mut first, _) = Bootstrap::start(member(1), terms(ALL), DirectoryContents::Fresh, StartOptions::default());
         assert_reason(&first.on_probe_result(1, "n2:1", fresh(2, &["n2:1"])), "seed lists differ: n2:1 has [n2:1]");
 
-        let (mut data, step) = Bootstrap::start(member(1), terms(&[]), DirectoryContents::DataOnly);
+        let (mut data, step) =
+            Bootstrap::start(member(1), terms(&[]), DirectoryContents::DataOnly, StartOptions::default());
         assert_reason(&step, "start with an empty one");
         assert_reason(&data.begin_round(), "refusing to join");
         assert_eq!(data.on_probe("n2:1"), ProbeAnswer::Busy);
 
         let too_many = BootstrapParams { bootstrap_expect: Some(4), ..terms(&["[::1]:1", "[::2]:1", "[::3]:1"]) };
         assert_reason(
-            &Bootstrap::start(member(1), too_many, DirectoryContents::Fresh).1,
+            &Bootstrap::start(member(1), too_many, DirectoryContents::Fresh, StartOptions::default()).1,
             "bootstrap_expect is 4, but there are 3 seeds",
         );
-        assert_reason(&Bootstrap::start(member(1), terms(&["a:1", "a:1"]), DirectoryContents::Fresh).1, "listed twice");
+        assert_reason(
+            &Bootstrap::start(member(1), terms(&["a:1", "a:1"]), DirectoryContents::Fresh, StartOptions::default()).1,
+            "listed twice",
+        );
     }
 
     #[test]
     fn duplicate_store_id_blocks_bootstrap() {
-        let (mut node, _) = Bootstrap::start(member(1), terms(ALL), DirectoryContents::Fresh);
+        let (mut node, _) = Bootstrap::start(member(1), terms(ALL), DirectoryContents::Fresh, StartOptions::default());
         let copy = Member { node: NodeId::from_bits(3), name: "n3".into(), peer_address: "n3:1".into(), ..member(2) };
         node.on_probe_result(1, "n2:1", fresh(2, ALL));
         let result = ProbeResult::Fresh { member: copy, seeds: terms(ALL).seeds };
@@ -617,7 +593,7 @@ mod tests {
             (1..4).map(member).collect(),
         )
         .unwrap();
-        let (mut node, _) = Bootstrap::start(member(3), terms(ALL), DirectoryContents::Fresh);
+        let (mut node, _) = Bootstrap::start(member(3), terms(ALL), DirectoryContents::Fresh, StartOptions::default());
         assert_eq!(
             node.on_probe_result(1, "n2:1", ProbeResult::Ring(Chain::bootstrapped(layout.clone()))),
             BootstrapStep::Adopt(Chain::bootstrapped(layout.clone()))
@@ -626,18 +602,26 @@ mod tests {
 
         // A wiped first seed must not bootstrap again, even though all seeds answer.
         let wiped = Member { node: NodeId::from_bits(77), store: StoreId::from_bits(78), ..member(1) };
-        let (mut node, _) = Bootstrap::start(wiped.clone(), terms(ALL), DirectoryContents::Fresh);
+        let (mut node, _) =
+            Bootstrap::start(wiped.clone(), terms(ALL), DirectoryContents::Fresh, StartOptions::default());
         assert_reason(
             &node.on_probe_result(1, "n2:1", ProbeResult::Ring(Chain::bootstrapped(layout.clone()))),
             "The node cannot serve",
         );
         assert_reason(&node.on_probe_result(1, "n3:1", fresh(3, ALL)), "The node cannot serve");
         assert_reason(
-            &Bootstrap::start(wiped, terms(ALL), DirectoryContents::Ring(Chain::bootstrapped(layout.clone()))).1,
+            &Bootstrap::start(
+                wiped,
+                terms(ALL),
+                DirectoryContents::Ring(Chain::bootstrapped(layout.clone())),
+                StartOptions::default(),
+            )
+            .1,
             "The node cannot serve",
         );
 
-        let (mut non_member, _) = Bootstrap::start(member(9), terms(ALL), DirectoryContents::Fresh);
+        let (mut non_member, _) =
+            Bootstrap::start(member(9), terms(ALL), DirectoryContents::Fresh, StartOptions::default());
         assert_reason(
             &non_member.on_probe_result(1, "n2:1", ProbeResult::Ring(Chain::bootstrapped(layout))),
             "not a member of cluster",

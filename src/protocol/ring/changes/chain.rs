@@ -177,7 +177,7 @@ impl Chain {
 
     /// Returns the store ids of former members, which may never rejoin.
     #[must_use]
-    pub const fn removed_stores(&self) -> &BTreeSet<StoreId> {
+    pub(crate) const fn removed_stores(&self) -> &BTreeSet<StoreId> {
         &self.removed_stores
     }
 
@@ -209,7 +209,7 @@ impl Chain {
 
     /// Checks that `next` is a structurally valid successor. [`classify_successor`](super::change::classify_successor)
     /// checks whether the change is allowed now.
-    pub fn check_successor(&self, next: &Layout) -> Result<(), ChainError> {
+    pub(crate) fn check_successor(&self, next: &Layout) -> Result<(), ChainError> {
         let newest = self.newest();
         let version = next.version();
         if version != newest.version() + 1 {

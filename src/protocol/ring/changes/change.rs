@@ -19,8 +19,6 @@ use crate::protocol::ring::{
 };
 use crate::protocol::types::{Bucket, StoreId};
 
-pub use crate::protocol::ring::compat::change_aliases::*;
-
 /// Maximum number of unfinished layouts that bucket changes may accumulate. Every write names all of them.
 const MAX_UNFINISHED: usize = 128;
 
@@ -142,7 +140,7 @@ pub fn classify_successor(chain: &Chain, complete: bool, next: &Layout) -> Resul
 /// Call only after a complete layout, when the operator can add a region first. During a change dead members must
 /// remain skippable, so [`super::risk`] reports the bucket instead. A fleet cannot wait for an operator: it gives up
 /// caches, and stores in a layout that records the loss.
-pub fn check_buckets_keep_owners(newest: &Layout, next: &Layout) -> Result<(), SuccessorError> {
+pub(crate) fn check_buckets_keep_owners(newest: &Layout, next: &Layout) -> Result<(), SuccessorError> {
     let owned = |layout: &Layout, bucket: &Bucket| layout.settings(bucket).replicas_in(layout) > 0;
     let is_given_up = |bucket: &Bucket| {
         next.fleet().is_some() && next.settings(bucket).kind().is_cache()
@@ -256,7 +254,7 @@ pub fn follow_up(chain: &Chain) -> Result<Option<Layout>, SuccessorError> {
 
 /// Returns whether `next` is the automatic successor of `layout`.
 #[must_use]
-pub fn is_follow_up(layout: &Layout, next: &Layout) -> bool {
+pub(crate) fn is_follow_up(layout: &Layout, next: &Layout) -> bool {
     next.spec().parent == layout.hash() && without_leaving(layout).is_ok_and(|expected| expected == *next)
 }
 
@@ -297,7 +295,7 @@ pub(crate) fn readdress(newest: &Layout, members: Vec<Member>) -> Result<Layout,
 }
 
 /// Builds an identical successor of the newest layout.
-pub fn repeat_newest(chain: &Chain) -> Result<Layout, SuccessorError> {
+pub(crate) fn repeat_newest(chain: &Chain) -> Result<Layout, SuccessorError> {
     Ok(chain.newest().with_spec(chain.newest().next_spec())?)
 }
 

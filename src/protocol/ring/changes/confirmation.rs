@@ -6,13 +6,10 @@
 //! majority is *fenced*: no read ever uses it and no write uses it alone, so its successors need nothing from its owners.
 //!
 //! Like a tracker, a member's confirmations are flushed before they are gossiped.
-//!
-//! The module is public only with the feature `unstable`, and is outside the compatibility promise.
-#![allow(unreachable_pub, reason = "the module is private without the feature")]
 
 use std::collections::BTreeSet;
 
-use crate::protocol::ring::{ChainView, Layout, Tracker, Trackers};
+use crate::protocol::ring::{ChainView, Layout, Trackers};
 use crate::protocol::types::StoreId;
 
 /// One member's decisions on the live layouts.
@@ -24,19 +21,11 @@ pub struct Confirmations {
     pub declined: BTreeSet<u64>,
     /// The member's oldest live version. The others follow it, because they may have missed the reasons for it.
     pub live_from: u64,
-    /// Whether the member runs a release without confirmations. It then relies on being waited for in every change.
-    pub is_legacy: bool,
 }
 
 impl Confirmations {
-    /// Returns the confirmations of a member that runs an older release. Its `synced` counts as a confirmation.
-    #[must_use]
-    pub fn of_legacy(tracker: &Tracker) -> Self {
-        Self { confirmed: tracker.synced.clone(), is_legacy: true, ..Self::default() }
-    }
-
     /// Drops the versions before `live_from`.
-    pub fn forget_before(&mut self, live_from: u64) {
+    pub(crate) fn forget_before(&mut self, live_from: u64) {
         self.confirmed = self.confirmed.split_off(&live_from);
         self.declined = self.declined.split_off(&live_from);
     }
@@ -48,7 +37,6 @@ impl Confirmations {
         merged.confirmed.extend(&self.confirmed);
         merged.declined.extend(&self.declined);
         merged.live_from = merged.live_from.max(self.live_from);
-        merged.is_legacy = self.is_legacy;
         merged.forget_before(live_from);
         let is_new = before != Some(&merged);
         trackers.confirmations.insert(store, merged);
@@ -56,7 +44,7 @@ impl Confirmations {
     }
 }
 
-/// Sets the members that a change waits for only if they move data. The set must be empty while any member is legacy.
+/// Sets the members that a change waits for only if they move data.
 pub fn set_optional_members(trackers: &mut Trackers, optional: BTreeSet<StoreId>) {
     trackers.optional = optional;
 }
@@ -89,12 +77,8 @@ impl<'a> ChainView<'a> {
     }
 
     /// Returns whether the view has this node's confirmations. Without them, every change waits for every member.
-    pub(super) fn has_confirmations(&self) -> bool {
+    pub(crate) fn has_confirmations(&self) -> bool {
         self.confirmations_of(self.me).is_some()
-    }
-
-    pub(crate) fn is_legacy(&self, store: StoreId) -> bool {
-        !self.has_confirmations() || self.confirmations_of(store).is_some_and(|member| member.is_legacy)
     }
 
     pub(super) fn is_optional(&self, store: StoreId) -> bool {
@@ -114,20 +98,16 @@ impl<'a> ChainView<'a> {
     /// are optional, which a joiner cannot learn of one that is down.
     fn may_second(&self, layout: &Layout) -> bool {
         let version = layout.version();
-        let mut members = self.trackers.confirmations.values();
-        members.clone().all(|member| !member.is_legacy)
-            && members.any(|member| member.confirmed.contains(&version))
+        self.trackers.confirmations.values().any(|member| member.confirmed.contains(&version))
             && self.movers(layout).gainers.iter().all(|store| self.trackers.of(*store).synced.contains(&version))
     }
 
     /// Returns whether reads may use `layout`, which must be live.
     pub(super) fn is_confirmed(&self, layout: &Layout) -> bool {
         let version = layout.version();
-        let mut members = self.trackers.confirmations.iter();
+        let mut members = self.trackers.confirmations.keys();
         // A member that has switched its reads had the proof.
-        if version == self.chain.live_from()
-            || members.any(|(store, member)| !member.is_legacy && self.trackers.of(*store).sync_ack == version)
-        {
+        if version == self.chain.live_from() || members.any(|store| self.trackers.of(*store).sync_ack == version) {
             return true;
         }
         let (confirmed, voters) = self.count_voters(version, |voter| voter.confirmed.contains(&version));

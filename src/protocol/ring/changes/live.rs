@@ -13,8 +13,6 @@
 use crate::protocol::ring::{BucketSettings, Chain, Layout, Tracker, Trackers};
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
-pub use crate::protocol::ring::compat::live_aliases::*;
-
 /// One node's layout history and trackers, on which the layout change rules are evaluated.
 #[derive(Clone, Copy, Debug)]
 pub struct ChainView<'a> {
@@ -59,7 +57,7 @@ pub enum PendingStep {
 
 /// Returns a bucket's settings in `layout`. `None` selects the defaults for unconfigured buckets.
 #[must_use]
-pub fn settings_of<'a>(layout: &'a Layout, bucket: Option<&Bucket>) -> &'a BucketSettings {
+pub(crate) fn settings_of<'a>(layout: &'a Layout, bucket: Option<&Bucket>) -> &'a BucketSettings {
     bucket.map_or(&layout.spec().default_bucket, |bucket| layout.settings(bucket))
 }
 

@@ -24,10 +24,7 @@ pub mod bootstrap;
 pub(super) mod chain;
 mod chain_codec;
 pub mod change;
-#[cfg(feature = "unstable")]
 pub mod confirmation;
-#[cfg(not(feature = "unstable"))]
-pub(crate) mod confirmation;
 pub(crate) mod fleet;
 pub(crate) mod hold;
 pub(crate) mod holders;
@@ -35,10 +32,7 @@ pub mod live;
 pub(super) mod majority;
 pub(crate) mod movers;
 pub mod operations;
-#[cfg(feature = "unstable")]
 pub mod replacement;
-#[cfg(not(feature = "unstable"))]
-pub(crate) mod replacement;
 pub mod restored;
 pub mod risk;
 pub mod sync;

@@ -14,7 +14,7 @@
 //! | `rebalance` | partitions move to even out the load |
 //! | `abort` | the owners of the last complete layout are restored |
 //!
-//! Two risks need the operator's [`Consent`]: too few live replicas for a quorum ([`risk::unavailable_partitions`]),
+//! Two risks need the operator's [`Consent`]: too few live replicas for a quorum (`risk::unavailable_partitions`),
 //! and removing stores that may have the only copy of a write ([`risk::data_loss_risks`]).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,12 +34,8 @@ pub mod progress;
 mod report;
 
 pub use force::force;
-pub use report::{
-    BucketChange, MemberRow, MemberTransition, PartitionMoves, PlanImpact, ZoneRow, bucket_changes, member_changes,
-    owners_change,
-};
-
-pub use crate::protocol::ring::compat::operations_aliases::*;
+pub use report::bucket_changes;
+pub(crate) use report::{BucketChange, MemberTransition, PlanImpact, member_changes, owners_change};
 
 /// Membership changes requested by an operator. Nodes are identified by name, node id or store id.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -248,15 +244,14 @@ pub enum PlanError {
         /// This node's newest layout version.
         newest: u64,
     },
-    /// Some partitions would have too few live replicas for a quorum. Released CLIs match on "force goes on" in the
-    /// message.
+    /// Some partitions would have too few live replicas for a quorum.
     #[error("too few live replicas would be left for a quorum ({}); start the members that are down (a commit with \
      force goes on without them)", summarize_shortfalls(.0))]
     TooThin(Vec<ReplicaShortfall>),
-    /// Acknowledged writes may be lost. Released CLIs match on "accepting data loss" in the message.
+    /// Acknowledged writes may be lost.
     #[error("acknowledged writes may be lost ({}); continuing requires explicitly accepting data loss", summarize_shortfalls(.0))]
     MayLose(Vec<ReplicaShortfall>),
-    /// A forced layout lacks consent to data loss. Released CLIs match on "accepting data loss" in the message.
+    /// A forced layout lacks consent to data loss.
     #[error(
         "a forced layout bypasses consensus and may lose acknowledged writes{}; continuing requires explicitly \
          accepting data loss",
@@ -341,7 +336,7 @@ fn build_plan(
 /// Only the local `sync_ack` is used to rule out layouts that writes may have switched to. It is the one promise known
 /// in advance, because this node will accept or learn the successor and then stop advancing it.
 #[must_use]
-pub fn risks(view: ChainView<'_>, facts: &PlanInputs<'_>, next: &Layout) -> Risks {
+pub(crate) fn risks(view: ChainView<'_>, facts: &PlanInputs<'_>, next: &Layout) -> Risks {
     let newest = view.chain.newest();
     let joins = |store| !newest.has_store(store);
     let thin = risk::unavailable_partitions(next, |store| joins(store) || is_up(view, facts, store));
@@ -351,7 +346,7 @@ pub fn risks(view: ChainView<'_>, facts: &PlanInputs<'_>, next: &Layout) -> Risk
 /// Returns the partitions that may lose writes when `next` removes members. The result is final if `pledges` come from
 /// the acceptors of `next`.
 #[must_use]
-pub fn data_loss_of_successor(
+pub(crate) fn data_loss_of_successor(
     view: ChainView<'_>,
     unsynced: &BTreeSet<StoreId>,
     next: &Layout,
@@ -384,7 +379,7 @@ impl Risks {
     }
 
     /// Checks that the operator has accepted data loss, which a forced layout always requires.
-    pub fn allow_force(&self, consent: Consent) -> Result<(), PlanError> {
+    pub(crate) fn allow_force(&self, consent: Consent) -> Result<(), PlanError> {
         if consent.accept_data_loss { Ok(()) } else { Err(PlanError::Forced(self.loses.clone())) }
     }
 }

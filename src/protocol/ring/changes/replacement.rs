@@ -10,7 +10,6 @@
 //! compares the time of the bootstrap with the time since which the caller has been a member.
 //!
 //! The model is `tests/models/one_cluster.rs`.
-#![allow(unreachable_pub, reason = "the module is private without the feature `unstable`")]
 
 use super::restored::is_restored;
 use crate::protocol::types::{ClusterId, Wall};

@@ -10,8 +10,6 @@ use crate::protocol::ring::{Chain, ChainError, Layout, LayoutHash, LayoutSpec, M
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::{ClusterId, StoreId};
 
-pub use crate::protocol::ring::compat::restored_aliases::*;
-
 /// The bits that mark the ID of a restored cluster.
 const MARK: u128 = 0x5e57_04ed << 64;
 const MARK_MASK: u128 = 0xffff_ffff << 64;

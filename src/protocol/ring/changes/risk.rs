@@ -16,8 +16,6 @@ use super::movers::{Movers, stored_placements};
 use crate::protocol::ring::{Chain, Layout};
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
-pub use crate::protocol::ring::compat::risk_aliases::*;
-
 /// The partitions of one layout, region and bucket placement that have too few replicas left.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaShortfall {
@@ -63,7 +61,7 @@ impl fmt::Display for ReplicaShortfall {
 /// Returns the partitions in which fewer than a majority of owners are up, so that quorum writes would fail. Used to
 /// check plans and by `status`.
 #[must_use]
-pub fn unavailable_partitions(plan: &Layout, is_alive: impl Fn(StoreId) -> bool) -> Vec<ReplicaShortfall> {
+pub(crate) fn unavailable_partitions(plan: &Layout, is_alive: impl Fn(StoreId) -> bool) -> Vec<ReplicaShortfall> {
     find_shortfalls(plan, |left, n| left < n / 2 + 1, &is_alive)
 }
 

@@ -5,7 +5,7 @@
 //! the partition has had v's replicas: earlier writes are then in the copy, and later ones also go to those replicas. A
 //! transfer therefore outlasts successors that leave its partition alone.
 //!
-//! An existing owner must also merge in two cases ([`must_resync`]). If the replica set shrinks, a write on a majority
+//! An existing owner must also merge in two cases (`must_resync`). If the replica set shrinks, a write on a majority
 //! of the old set may be on a minority of the new one. If the owner changes region, it may lack writes acknowledged by
 //! that region's local quorum.
 
@@ -17,8 +17,6 @@ use super::movers::{has_same_replicas, sources_of};
 use crate::protocol::ring::settings::exclusion::has_nothing_to_move;
 use crate::protocol::ring::{Chain, Layout};
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
-
-pub use crate::protocol::ring::compat::sync_aliases::*;
 
 /// Finished transfers: per partition and source, the layout version the source had acked when the transfer began.
 /// Transferred data must be flushed before the node reports `synced`.
@@ -62,7 +60,7 @@ pub struct PendingTransfer {
 /// `local_` writes there did not need it, or if the replica set shrank overall or in its region. Otherwise the share of
 /// owners that have a write cannot fall.
 #[must_use]
-pub fn must_resync(older: &LayoutReplicaSet<'_>, newer: &LayoutReplicaSet<'_>, owner: StoreId) -> bool {
+pub(crate) fn must_resync(older: &LayoutReplicaSet<'_>, newer: &LayoutReplicaSet<'_>, owner: StoreId) -> bool {
     let home = newer.regions.iter().find(|region| region.owners.contains(&owner));
     newer.stores().count() < older.stores().count()
         || home.is_some_and(|after| {
@@ -74,7 +72,7 @@ pub fn must_resync(older: &LayoutReplicaSet<'_>, newer: &LayoutReplicaSet<'_>, o
 /// Returns one representative bucket for each distinct placement in the live layouts. `None` represents unconfigured
 /// buckets.
 #[must_use]
-pub fn placements(live: &[Layout]) -> Vec<Option<Bucket>> {
+pub(crate) fn placements(live: &[Layout]) -> Vec<Option<Bucket>> {
     let counts = |bucket: Option<&Bucket>| -> Vec<Vec<u8>> {
         let in_layout =
             |layout: &Layout| layout.regions().map(|region| settings_of(layout, bucket).n_in(region)).collect();
@@ -214,8 +212,8 @@ impl ChainView<'_> {
         }
 
         let is_removed = |store| self.chain.removed_stores().contains(&store);
-        // An older release does not say whether its copy is unsynced, so the departer's release must be known.
-        let is_usable = |store| !is_removed(store) && !self.is_legacy(store) && self.confirmations_of(store).is_some();
+        let is_usable =
+            |store| !is_removed(store) && self.has_confirmations() && self.confirmations_of(store).is_some();
         let mut unchanged_since = None;
         let mut counted = layout;
         for older in older.iter().rev() {

@@ -10,7 +10,7 @@
 //! trivially synced to v+1 without ever having synced to v.
 //!
 //! Only the member advances its tracker, and flushes it before advertising it ([`OwnTracker`]). Peers keep the maximum
-//! ([`Trackers::merge_received`]). A tracker must never regress: a source that forgot its ack would accept writes that
+//! (`Trackers::merge_received`). A tracker must never regress: a source that forgot its ack would accept writes that
 //! are never copied. A peer's copy that is ahead of the member's own therefore proves a data directory rollback.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,8 +21,6 @@ use super::chain_codec;
 use super::confirmation::Confirmations;
 use crate::protocol::ring::{Chain, LayoutError};
 use crate::protocol::types::StoreId;
-
-pub use crate::protocol::ring::compat::trackers_aliases::*;
 
 /// One member's progress through layout changes, partially ordered by [`Tracker::covers`].
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
@@ -63,14 +61,14 @@ impl Tracker {
     }
 
     /// Drops `synced` versions before `live_from`, which are no longer needed.
-    pub fn forget_before(&mut self, live_from: u64) {
+    pub(crate) fn forget_before(&mut self, live_from: u64) {
         self.synced = self.synced.split_off(&live_from);
     }
 }
 
 /// Result of merging a received tracker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TrackerUpdate {
+pub(crate) enum TrackerUpdate {
     /// The tracker contained nothing new.
     Known,
     /// The member's tracker advanced or was seen for the first time.
@@ -98,7 +96,13 @@ impl Trackers {
     }
 
     /// Merges a received tracker of `store`. If `store` is `me`, only checks it for a rollback.
-    pub fn merge_received(&mut self, me: StoreId, live_from: u64, store: StoreId, tracker: &Tracker) -> TrackerUpdate {
+    pub(crate) fn merge_received(
+        &mut self,
+        me: StoreId,
+        live_from: u64,
+        store: StoreId,
+        tracker: &Tracker,
+    ) -> TrackerUpdate {
         if store == me {
             let known = self.of(me).covers(tracker, live_from);
             return if known { TrackerUpdate::Known } else { TrackerUpdate::WentBack };
@@ -163,12 +167,12 @@ impl OwnTracker {
     }
 
     /// Discards the staged advance after a failed flush.
-    pub fn not_flushed(&mut self) {
+    pub(crate) fn not_flushed(&mut self) {
         self.flushing = None;
     }
 
     /// Drops `synced` versions before `live_from`, which are no longer needed.
-    pub fn forget_before(&mut self, live_from: u64) {
+    pub(crate) fn forget_before(&mut self, live_from: u64) {
         self.durable.forget_before(live_from);
     }
 

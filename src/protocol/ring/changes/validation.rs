@@ -11,8 +11,6 @@ use super::live::{ChainView, replicas_of, settings_of};
 use super::sync::FinishedTransfers;
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
-pub use crate::protocol::ring::compat::validation_aliases::*;
-
 /// The layout versions that a request carries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestLayouts<'a> {
@@ -76,7 +74,7 @@ impl ChainView<'_> {
     ///
     /// # Panics
     /// If the grid has no such partition.
-    pub fn validate_hint(
+    pub(crate) fn validate_hint(
         &self,
         named: RequestLayouts<'_>,
         partition: PartitionId,
@@ -148,7 +146,7 @@ impl ChainView<'_> {
 
     /// Builds the rejection of a transfer based on outdated layouts, for which this node may have deleted the data.
     #[must_use]
-    pub fn reject_outdated(&self) -> LayoutRejection {
+    pub(crate) fn reject_outdated(&self) -> LayoutRejection {
         self.rejection(LayoutRejectionReason::Behind)
     }
 

@@ -27,8 +27,6 @@ use crate::protocol::ring::{
 };
 use crate::protocol::types::StoreId;
 
-pub use crate::protocol::ring::compat::planner_aliases::*;
-
 /// Plans layout 1 of a new cluster. `members` may be in any order.
 pub fn initial_layout(
     cluster_name: &str,

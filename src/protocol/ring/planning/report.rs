@@ -8,8 +8,6 @@ use super::targets::RegionTopology;
 use crate::protocol::ring::{Layout, Member, RegionOwners};
 use crate::protocol::types::{PartitionId, StoreId};
 
-pub use crate::protocol::ring::compat::report_aliases::*;
-
 /// Placement statistics for one replica count.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct PlacementStatsAtN {

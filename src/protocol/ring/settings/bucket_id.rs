@@ -1,6 +1,6 @@
 //! The encodings of a bucket's ID and generation.
 //!
-//! [`BucketSettings`] is a released type that cannot gain fields, so newer settings are packed into these two numbers.
+//! A layout's stored format has no fields for the later settings of [`BucketSettings`], and packs them into these two numbers.
 //! Both are stored and sent to peers. Only this module knows their bits.
 
 use super::grouping::Delimiter;

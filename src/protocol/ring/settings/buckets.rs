@@ -4,7 +4,7 @@
 //! or delete is unreachable even if a message, hint or returning replica still has it. Entries are therefore never
 //! removed from the layout. Deleting a bucket, or purging an unconfigured one, leaves a placeholder with its generation
 //! and default settings, marked as such in its ID. The next bucket of that name starts from that generation.
-//! [`Chain::check_successor`](crate::protocol::ring::Chain::check_successor) rejects any decrease.
+//! `Chain::check_successor` rejects any decrease.
 //!
 //! Configuring a bucket keeps its generation, and so its existing objects. With `mode = lww`, each keeps its sibling
 //! with the highest timestamp. The other kinds start a new generation instead; see `creation`.
@@ -12,7 +12,7 @@
 //! Owner lists are `replicas_max` long and a bucket uses the first n entries, so changing n adds or removes replicas
 //! without moving others. The rules in `change` apply as to any layout.
 //!
-//! Bounds: [`BUCKETS_MAX`] configured buckets, and `ENTRIES_MAX_BYTES` for all entries, including placeholders.
+//! Bounds: `BUCKETS_MAX` configured buckets, and `ENTRIES_MAX_BYTES` for all entries, including placeholders.
 
 use thiserror::Error;
 
@@ -20,10 +20,8 @@ use super::bucket_id::{BucketId, KindCode};
 use crate::protocol::ring::{BucketKind, BucketSettings, Layout, LayoutError, Mode, Role};
 use crate::protocol::types::Bucket;
 
-pub use crate::protocol::ring::compat::buckets_aliases::*;
-
 /// Maximum number of configured buckets.
-pub const BUCKETS_MAX: usize = 4096;
+pub(crate) const BUCKETS_MAX: usize = 4096;
 /// Maximum encoded size of all entries, for a new name to be added. Every layout contains all of them.
 const ENTRIES_MAX_BYTES: usize = 2 << 20;
 /// Encoded size of an entry without its name and regions.
@@ -32,13 +30,13 @@ const ENTRY_BYTES: usize = 21;
 impl BucketSettings {
     /// Returns whether the bucket was explicitly configured, as opposed to using the cluster defaults.
     #[must_use]
-    pub const fn is_configured(&self) -> bool {
+    pub(crate) const fn is_configured(&self) -> bool {
         self.id != 0 && !self.is_placeholder()
     }
 
     /// Returns whether this entry only preserves the generation of a deleted or purged bucket.
     #[must_use]
-    pub const fn is_placeholder(&self) -> bool {
+    pub(crate) const fn is_placeholder(&self) -> bool {
         self.decoded_id().is_placeholder
     }
 
@@ -50,7 +48,7 @@ impl BucketSettings {
 
     /// Returns the effective N: the replica count over all regions, limited by the available members.
     #[must_use]
-    pub fn effective_n(&self, layout: &Layout) -> usize {
+    pub(crate) fn effective_n(&self, layout: &Layout) -> usize {
         layout.spec().regions.iter().map(|table| usize::from(self.n_in(&table.region).min(table.width))).sum()
     }
 }
@@ -151,7 +149,7 @@ pub enum BucketError {
     /// The bucket to delete is not configured.
     #[error("bucket {0} is not configured, so it cannot be deleted; to remove its data permanently, purge it")]
     NotConfigured(Bucket),
-    /// The layout already has [`BUCKETS_MAX`] configured buckets, or no space for another name.
+    /// The layout already has `BUCKETS_MAX` configured buckets, or no space for another name.
     #[error(
         "a cluster can have {BUCKETS_MAX} configured buckets, and {} MiB of names including deleted ones; delete a \
          bucket, or reuse the name of a deleted one",

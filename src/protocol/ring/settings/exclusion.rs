@@ -47,12 +47,6 @@ impl BucketSettings {
     }
 }
 
-impl Layout {
-    pub(crate) fn needs_format_4(&self) -> bool {
-        self.spec().buckets.values().any(BucketSettings::needs_format_4)
-    }
-}
-
 /// Returns whether the bucket loses all its replicas in some region, and gains none.
 pub(crate) fn only_excludes(before: &Layout, after: &Layout, bucket: &Bucket) -> bool {
     let old = before.settings(bucket);

@@ -49,7 +49,7 @@ impl Layout {
         all.binary_search_by(|index| index.sort_key().cmp(&(bucket, name))).ok().map(|at| &all[at])
     }
 
-    /// Validates an index that this layout's successor would add, and gives it version 1. Returns `None` if it exists already.
+    /// Validates an index that this layout's successor would add. Returns `None` if it exists already.
     pub(crate) fn new_index(&self, bucket: &Bucket, name: &str, spec: &IndexSpec) -> Result<Option<Index>, IndexError> {
         check_name(name)?;
         spec.check()?;
@@ -76,7 +76,7 @@ impl Layout {
             name: name.to_owned(),
             id,
             spec: spec.clone(),
-            version: IndexVersion::V1,
+            version: IndexVersion::V2,
         }))
     }
 
@@ -133,8 +133,11 @@ mod tests {
         Bucket::new("b").unwrap()
     }
 
+    /// Adds an index of version 1, as release 0.6.0 did.
     fn with_index(layout: &Layout) -> Layout {
-        let index = layout.new_index(&bucket(), "i", &IndexSpec::new(["/f"])).unwrap().unwrap();
+        let mut index = layout.new_index(&bucket(), "i", &IndexSpec::new(["/f"])).unwrap().unwrap();
+        assert_eq!(index.version, IndexVersion::V2);
+        index.version = IndexVersion::V1;
         layout.change_indexes(|all| all.push(index)).unwrap()
     }
 
@@ -170,7 +173,7 @@ mod tests {
 
     #[test]
     fn index_created_during_a_join_survives_an_abort_and_a_restore() {
-        let mut chain = admitting(&[4], None, Release::TRAILERS);
+        let mut chain = admitting(&[4], None);
         let indexed = with_index(chain.newest());
         assert_eq!(change::classify_successor(&chain, false, &indexed), Ok(change::SuccessorKind::Change));
         chain.push(indexed.clone()).unwrap();

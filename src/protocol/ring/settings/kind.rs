@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::bucket_id::KindCode;
 use crate::protocol::causality::MergeRules;
 use crate::protocol::causality::mergeable::DataType;
-use crate::protocol::ring::{BucketSettings, Layout, Mode, Role};
+use crate::protocol::ring::{BucketSettings, Mode, Role};
 
 /// A bucket's content type and conflict rule, which are fixed when the bucket is configured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,13 +67,6 @@ impl BucketKind {
             Self::Siblings | Self::Cache | Self::Linearizable | Self::Mergeable(_) => false,
         };
         MergeRules { last_write_wins, idempotency_window }
-    }
-}
-
-impl Layout {
-    /// Returns whether some bucket has a kind or a change feed, which releases before 0.3.0 lack.
-    pub(crate) fn needs_bucket_kinds(&self) -> bool {
-        self.spec().buckets.values().any(BucketSettings::needs_format_2)
     }
 }
 

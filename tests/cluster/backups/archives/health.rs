@@ -5,9 +5,9 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use quorate::env::Env;
-use quorate::kv::date::{parse_rfc3339, rfc3339};
-use quorate::types::{Bucket, Key, ObjectId, Wall};
+use quorate::kv::wire::date::{parse_rfc3339, rfc3339};
+use quorate::platform::env::Env;
+use quorate::protocol::types::{Bucket, Key, ObjectId, Wall};
 use serde_json::{Value, json};
 
 use super::{ALL_BUCKETS, Follower, chains, mark_time, wait_for_points};

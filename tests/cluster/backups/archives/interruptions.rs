@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-use quorate::env::Env;
+use quorate::platform::env::Env;
 use serde_json::json;
 
 use super::model::{Model, live_rows, values_by_key};

@@ -12,9 +12,9 @@ mod undo;
 
 use std::process::Command;
 
-use quorate::env::Env;
-use quorate::kv::date::rfc3339;
-use quorate::types::Wall;
+use quorate::kv::wire::date::rfc3339;
+use quorate::platform::env::Env;
+use quorate::protocol::types::Wall;
 use serde_json::Value;
 use tempfile::NamedTempFile;
 

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate::kv::date::rfc3339;
-use quorate::types::Wall;
+use quorate::kv::wire::date::rfc3339;
+use quorate::protocol::types::Wall;
 use serde_json::Value;
 
 use super::model::{Model, live_rows};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate::client::Client;
-use quorate::quorum::Level;
+use quorate::protocol::quorum::Level;
 use quorate::{Bucket, Key, Kv, ObjectId};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::cli::unstable::{Archived, MemoryArchive, MemoryFollower};
-use quorate::env::{Clock as _, Entropy, Env};
+use quorate::platform::env::{Clock as _, Entropy, Env};
+use quorate::platform::storage::memory::MemoryStorage;
+use quorate::protocol::types::Wall;
 use quorate::sim::time::{SimClock, SimTime};
-use quorate::storage::memory::MemoryStorage;
-use quorate::types::Wall;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 const FOREVER: Duration = Duration::from_secs(86_400);

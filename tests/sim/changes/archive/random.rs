@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::cli::unstable::{Archived, MemoryArchive};
-use quorate::env::Entropy;
 use quorate::kv::Update;
+use quorate::options::{WriteOptions, WriteRequest};
+use quorate::platform::env::Entropy;
+use quorate::protocol::types::Wall;
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::time::SimClock;
-use quorate::types::Wall;
-use quorate::{WriteOptions, WriteRequest};
 use serde_json::json;
 
 use super::{FOREVER, INTERVAL, follower, now, restore};

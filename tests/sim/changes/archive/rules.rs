@@ -6,14 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate::Level;
 use quorate::cli::unstable::{Archived, MemoryArchive, MemoryFollower};
 use quorate::kv::admin::BucketAdmin as _;
+use quorate::options::WriteOptions;
+use quorate::platform::transport::messages::RequestBody;
+use quorate::protocol::types::Wall;
 use quorate::sim::cluster::Setup;
 use quorate::sim::faults::SimFault;
 use quorate::sim::time::{SimClock, SimTime};
-use quorate::transport::messages::RequestBody;
-use quorate::types::Wall;
-use quorate::{Level, WriteOptions};
 use serde_json::json;
 
 use super::{FOREVER, INTERVAL, follower, now, restore};

@@ -6,9 +6,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use quorate::changes::ChangeCursor;
 use quorate::errors::ErrorReason;
 use quorate::options::BucketOptions;
-use quorate::{BucketHandle, ChangeCursor, ChangeOptions, HandleError, Kv as _, Level};
+use quorate::{BucketHandle, ChangeOptions, HandleError, Kv as _, Level};
 
 use super::REGIONS;
 use crate::fleet::Checked;

@@ -8,7 +8,7 @@ mod controller;
 
 use std::time::Duration;
 
-use quorate::env::unstable::STOP_WITHOUT_LEAVING;
+use quorate::platform::env::unstable::STOP_WITHOUT_LEAVING;
 use quorate::sim::net::CrashKind;
 
 use self::application::Application;

@@ -199,7 +199,7 @@ impl BucketRun<'_> {
 
 const fn stall_of(error: &BackupError) -> Stall {
     match error {
-        BackupError::Cluster(_) | BackupError::Archive(ArchiveError::OldNode) => Stall::Cluster,
+        BackupError::Cluster(_) | BackupError::Archive(ArchiveError::NoCoverage) => Stall::Cluster,
         BackupError::Archive(ArchiveError::ClockSkew(_)) => Stall::Clock,
         BackupError::Archive(ArchiveError::OtherPrefix(_)) => Stall::OtherPrefix,
         _ => Stall::Store,

@@ -33,7 +33,7 @@ impl TestReplica {
 
     async fn remove(&self, key: &str) {
         let write = Write { payload: Payload::default(), supersedes: Supersedes::Seen, request: None };
-        self.mint(crate::dynamo::replica::ClientWriteRequest { write, ..self.request(key, "") })
+        self.mint(crate::dynamo::replica::LocalWrite { change: write, ..self.request(key, "") })
             .await
             .unwrap()
             .1
@@ -83,7 +83,7 @@ async fn listing_hides_expired_keys_and_includes_tombstones_on_request() {
     node.put("a", "v").await;
     node.remove("b").await;
     let mut brief = node.request("c", "v");
-    brief.write.payload.expires_at = Some(Wall(2000));
+    brief.change.payload.expires_at = Some(Wall(2000));
     node.mint(brief).await.unwrap().1.unwrap();
     assert_eq!(names(&node.run_list(&list_query("", "", 9)).await), ["a", "c"]);
     let later = LocalListQuery { now: Wall(2000), ..list_query("", "", 9) };

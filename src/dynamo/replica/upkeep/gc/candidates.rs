@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::super::census::{DueKey, DueKeys, Task, first_expiry_row, is_expiry_row};
-use super::super::leaves::no_rest;
 use crate::dynamo::replica::shard::Shard;
 use crate::dynamo::replica::{BucketFn, Gc, ReplicaError};
 use crate::platform::storage::Keyspace;
@@ -25,37 +24,24 @@ const EXPIRY_HEAD_START: Duration = Duration::from_secs(3);
 
 /// One page of a scan for tombstone GC candidates.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct GcCandidates {
+pub(crate) struct GcCandidates {
     /// Objects eligible for GC.
-    pub ripe: Vec<GcCandidate>,
+    pub(crate) ripe: Vec<GcCandidate>,
     /// Estimated number of tombstones still within the GC grace period.
-    pub young: u64,
+    pub(crate) young: u64,
     /// Whether other candidates may need a later scan: those of skipped buckets, or recent version-vector entries.
-    pub others: bool,
+    pub(crate) others: bool,
     /// Total record size of the eligible objects. Each replica reads all of them in one job, several times per round.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// Cursor to resume after, or `None` at the end of the partition.
-    pub next: Option<Bytes>,
+    pub(crate) next: Option<Bytes>,
 }
 
 impl Gc<'_> {
-    /// Returns one page of GC candidates in the buckets selected by `includes_bucket`. `after` is empty or the last page's
-    /// cursor. A tombstone is eligible if its last write and expiry are no later than `before`. If `few` is set, also lists
-    /// entries to prune from version vectors with more than that many unused entries.
+    /// Returns one page of the GC candidates that the census has reached, in the buckets selected by `includes_bucket`.
+    /// `after` is empty or the last page's cursor. A tombstone is eligible if its last write and expiry are no later than
+    /// `before`. If `few` is set, also lists entries to prune from version vectors with more than that many unused entries.
     pub(crate) async fn deletions(
-        self,
-        partition: PartitionId,
-        after: Bytes,
-        before: Wall,
-        few: Option<usize>,
-        includes_bucket: BucketFn<bool>,
-    ) -> Result<GcCandidates, ReplicaError> {
-        self.replica.upkeep().complete_census(partition, no_rest).await?;
-        self.counted_deletions(partition, after, before, few, includes_bucket).await
-    }
-
-    /// Like [`Self::deletions`], but leaves the objects that the census has not reached.
-    pub(crate) async fn counted_deletions(
         self,
         partition: PartitionId,
         after: Bytes,

@@ -17,8 +17,8 @@ const LAYOUT: u64 = 3;
 impl TestReplica {
     async fn delete(&self, key: &str) -> Object {
         let mut request = self.request(key, "");
-        request.write = Write { payload: Payload::default(), supersedes: Supersedes::Seen, request: None };
-        let mut minting = self.replica.submit_write(request).unwrap();
+        request.change = Write { payload: Payload::default(), supersedes: Supersedes::Seen, request: None };
+        let mut minting = self.replica.queue_write(request).unwrap();
         let minted = minting.versioned().await.unwrap().object;
         minting.durable().await.unwrap();
         minted
@@ -160,8 +160,8 @@ async fn write_after_mark_keeps_its_context_when_tombstone_is_dropped() {
     let round = node.mark_key("k").await;
     // A client that read "not found" writes without a context, creating a sibling of the tombstone.
     let mut request = node.request("k", "w");
-    request.write.supersedes = Supersedes::Covered(crate::protocol::causality::VersionVector::new());
-    let mut minting = node.replica.submit_write(request).unwrap();
+    request.change.supersedes = Supersedes::Covered(crate::protocol::causality::VersionVector::new());
+    let mut minting = node.replica.queue_write(request).unwrap();
     let concurrent = minting.versioned().await.unwrap();
     minting.durable().await.unwrap();
     assert_eq!(concurrent.object.siblings().len(), 2);
@@ -220,8 +220,8 @@ async fn write_after_gc_state_import_is_newer_than_client_context() {
     new.gc().set_first_layout(LAYOUT + 1);
     new.gc().import_gc_state(partition, old.gc().export_gc_state(partition).unwrap()).await.unwrap();
     let mut request = new.request("k", "again");
-    request.write.supersedes = Supersedes::Covered(deleted.context().clone());
-    let minted = new.replica.submit_write(request).unwrap().versioned().await.unwrap();
+    request.change.supersedes = Supersedes::Covered(deleted.context().clone());
+    let minted = new.replica.queue_write(request).unwrap().versioned().await.unwrap();
     assert!(minted.dot.stamp > ahead, "{:?}", minted.dot);
 }
 

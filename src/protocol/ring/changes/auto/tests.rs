@@ -1,7 +1,7 @@
 use super::*;
 use crate::protocol::ring::changes::chain::tests::{chain, changed, founded, members, store};
 use crate::protocol::ring::trailer::tests::admitting;
-use crate::protocol::ring::{Chain, Release, Tracker, Trackers};
+use crate::protocol::ring::{Chain, Tracker, Trackers};
 
 /// Returns trackers in which every member has completed all of `chain`.
 fn complete(chain: &Chain) -> Trackers {
@@ -27,7 +27,7 @@ fn auto_change(
     };
     let seen =
         AutoChangeInputs { joiners: &joiners, auto_join, in_doubt: &BTreeSet::new(), pledged: 0, down_for: &down_for };
-    let (proposal, declined) = next_auto_change(ChainView { chain, trackers, me: store(1) }, &seen);
+    let AutoChange { proposal, declined, .. } = next_auto_change(ChainView { chain, trackers, me: store(1) }, &seen);
     let stores = |layout: Layout| {
         chain.check_successor(&layout).expect("the proposed layout is a valid successor");
         layout.stores().collect()
@@ -72,7 +72,7 @@ fn a_wiped_node_replaces_itself_once_the_old_one_is_down_one_at_a_time() {
         pledged: 0,
         down_for: &|_| None,
     };
-    let (proposal, declined) =
+    let AutoChange { proposal, declined, .. } =
         super::next_auto_change(ChainView { chain: &chain, trackers: &trackers, me: store(1) }, &seen);
     assert_eq!(proposal, None);
     assert_eq!(declined, [JoinDeclined::Clash { name: "n1".into(), with: "n1".into() }]);
@@ -106,7 +106,7 @@ fn during_a_change_only_a_dead_joiner_is_removed() {
 
 #[test]
 fn dead_joiner_without_a_vote_stays_and_holds_up_no_other_change() {
-    let mut chain = admitting(&[4], Some("far"), Release::TRAILERS);
+    let mut chain = admitting(&[4], Some("far"));
     let (proposal, _) = auto_change(&chain, &complete(&founded(&[1, 2, 3])), &[], true, &[(4, 60)]);
     assert_eq!(proposal, Some((AutoChangeReason::GiveUp(vec!["n4".into()]), stores(&[1, 2, 3, 4]))));
     chain.push(change::abort(&chain, &BTreeSet::new()).unwrap()).unwrap();
@@ -163,7 +163,7 @@ fn undecided_proposal_after_a_complete_layout_is_resolved() {
     let proposal_for = |pledged: u64, joiners: &[Member]| {
         let seen =
             AutoChangeInputs { joiners, auto_join: true, in_doubt: &BTreeSet::new(), pledged, down_for: &|_| None };
-        next_auto_change(ChainView { chain: &chain, trackers: &trackers, me: store(1) }, &seen).0
+        next_auto_change(ChainView { chain: &chain, trackers: &trackers, me: store(1) }, &seen).proposal
     };
     assert_eq!(proposal_for(1, &[]), None);
     assert_eq!(proposal_for(2, &[]), Some((AutoChangeReason::Undecided, change::repeat_newest(&chain).unwrap())));
@@ -183,7 +183,7 @@ fn undecided_proposal_blocking_a_change_is_resolved() {
             pledged,
             down_for: &|_| None,
         };
-        next_auto_change(ChainView { chain: &chain, trackers, me: store(1) }, &seen).0.map(|(reason, layout)| {
+        next_auto_change(ChainView { chain: &chain, trackers, me: store(1) }, &seen).proposal.map(|(reason, layout)| {
             chain.check_successor(&layout).expect("the proposed layout is a valid successor");
             reason
         })
@@ -207,7 +207,7 @@ fn undecided_proposal_blocking_a_change_is_resolved() {
     let seen =
         AutoChangeInputs { joiners: &[], auto_join: true, in_doubt: &BTreeSet::new(), pledged: 4, down_for: &|_| None };
     let view = ChainView { chain: &chain, trackers: &trackers, me: store(1) };
-    let Some((AutoChangeReason::Undecided, next)) = next_auto_change(view, &seen).0 else {
+    let Some((AutoChangeReason::Undecided, next)) = next_auto_change(view, &seen).proposal else {
         panic!("expected a proposal that resolves the open one")
     };
     assert_eq!(change::classify_successor(&chain, false, &next), Ok(change::SuccessorKind::Same));
@@ -219,7 +219,7 @@ fn undecided_proposal_blocking_a_change_is_resolved() {
         trackers.set_own(store(number), &Tracker { ack: 3, synced: [3].into(), sync_ack: 1 });
     }
     let view = ChainView { chain: &chain, trackers: &trackers, me: store(1) };
-    let Some((AutoChangeReason::Undecided, next)) = next_auto_change(view, &seen).0 else {
+    let Some((AutoChangeReason::Undecided, next)) = next_auto_change(view, &seen).proposal else {
         panic!("expected a proposal that resolves the open one")
     };
     assert_eq!(change::classify_successor(&chain, false, &next), Ok(change::SuccessorKind::Same));

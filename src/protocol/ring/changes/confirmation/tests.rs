@@ -1,4 +1,5 @@
 use super::*;
+use crate::protocol::ring::Tracker;
 use crate::protocol::ring::changes::chain::tests::{chain, changed, store};
 use crate::protocol::ring::changes::change::abort;
 use crate::protocol::ring::changes::sync::FinishedTransfers;
@@ -85,11 +86,6 @@ fn a_gainer_copies_once_and_a_bucket_change_keeps_its_transfers() {
     };
     let transfers = pending(&chain, &trackers, &merged);
     assert_eq!(transfers.iter().map(|transfer| transfer.sources.len()).collect::<Vec<_>>(), [1; 3]);
-    let mut older = trackers.clone();
-    for number in OLD {
-        Confirmations::of_legacy(&Tracker::default()).merge_into(&mut older, store(number), 1);
-    }
-    assert!(pending(&chain, &older, &merged).iter().all(|transfer| transfer.sources.len() == 3));
     merged.record(transfers[0].partition, *transfers[0].sources.first().unwrap(), 2);
     let owners = chain.newest().spec().regions.clone();
     let bucket = (Bucket::new("orders").unwrap(), BucketSettings { id: 3, ..BucketSettings::default() });

@@ -4,11 +4,9 @@
 use crate::protocol::ring::changes::change::{continues_change, follow_up, is_follow_up};
 use crate::protocol::ring::{ChainView, Layout, LayoutHash};
 
-pub use crate::protocol::ring::compat::operations_progress_aliases::*;
-
 /// Status of a layout change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LayoutChangeStage {
+pub(crate) enum LayoutChangeStage {
     /// This node has not seen the version; the layout may still be chosen.
     Unheard,
     /// A different layout was chosen for this version.
@@ -28,7 +26,7 @@ pub enum LayoutChangeStage {
 /// A change includes its automatic [`follow_up`]: a leave is done once the member is removed, and a join once the new
 /// members vote. After `Done` it is safe to start the next change or lose another member.
 #[must_use]
-pub fn stage(view: ChainView<'_>, version: u64, hash: Option<LayoutHash>) -> LayoutChangeStage {
+pub(crate) fn stage(view: ChainView<'_>, version: u64, hash: Option<LayoutHash>) -> LayoutChangeStage {
     let newest = view.chain.newest();
     let Some(layout) = view.chain.get(version) else {
         return if version > newest.version() { LayoutChangeStage::Unheard } else { LayoutChangeStage::Forgotten };
@@ -67,7 +65,7 @@ pub fn stage(view: ChainView<'_>, version: u64, hash: Option<LayoutHash>) -> Lay
 
 /// Returns the (finished, total) steps of the newest layout. Each member has three: `ack`, `synced` and `sync_ack`.
 #[must_use]
-pub fn steps(view: ChainView<'_>) -> (usize, usize) {
+pub(crate) fn steps(view: ChainView<'_>) -> (usize, usize) {
     let newest = view.chain.newest();
     let version = newest.version();
     let total = 3 * newest.members().len();

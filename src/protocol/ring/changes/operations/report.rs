@@ -199,7 +199,7 @@ impl PlanImpact {
 
 /// Lists the member changes between two layouts, sorted by name.
 #[must_use]
-pub fn member_changes(before: &Layout, after: &Layout) -> Vec<(String, MemberTransition)> {
+pub(crate) fn member_changes(before: &Layout, after: &Layout) -> Vec<(String, MemberTransition)> {
     let none = BTreeMap::new();
     let row_for = |member: &Member| {
         let changes = transitions_of(before, after, &none, member.store);
@@ -236,7 +236,7 @@ pub fn bucket_changes(before: &Layout, after: &Layout) -> Vec<(Bucket, BucketCha
 
 /// Returns whether any partition's owners or their order differ between the layouts.
 #[must_use]
-pub fn owners_change(before: &Layout, after: &Layout) -> bool {
+pub(crate) fn owners_change(before: &Layout, after: &Layout) -> bool {
     let lists = |layout: &Layout| -> BTreeMap<String, (u8, Vec<StoreId>)> {
         let stores = |table: &RegionOwners| table.owners.iter().map(|owner| layout.member(*owner).store).collect();
         layout.spec().regions.iter().map(|table| (table.region.clone(), (table.width, stores(table)))).collect()

@@ -3,6 +3,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::protocol::ring::changes::chain::tests::{changed, founded, members, store};
 use crate::protocol::ring::changes::operations::progress::{LayoutChangeStage, stage, steps};
+use crate::protocol::ring::changes::operations::report::PartitionMoves;
 use crate::protocol::ring::settings::buckets::{BucketLayoutSpec, set};
 use crate::protocol::ring::{Chain, ChainError, Mode, Role, Tracker, Trackers};
 use crate::protocol::types::Bucket;

@@ -3,7 +3,7 @@ use crate::protocol::ring::changes::auto::idle_members;
 use crate::protocol::ring::changes::chain::tests::{members, store};
 use crate::protocol::ring::planning::planner;
 use crate::protocol::ring::trailer::tests::admitting;
-use crate::protocol::ring::{BucketSettings, Chain, Grid, Release, Trackers};
+use crate::protocol::ring::{BucketSettings, Chain, Grid, Trackers};
 
 type Rule = fn(ChainView<'_>, &AutoChangeInputs<'_>) -> Option<(Rescue, Layout)>;
 
@@ -50,7 +50,7 @@ fn a_failed_joiner_that_would_vote_is_removed_if_the_voters_need_that() {
 #[test]
 fn joiners_without_a_vote_stay_members() {
     for (joiners, region, down) in [(&[4][..], None, &[2, 4][..]), (&[4, 5, 6], Some("far"), &[4, 5, 6])] {
-        let (_, layout) = apply(ABORT, &admitting(joiners, region, Release::TRAILERS), down, ABORT_AFTER).unwrap();
+        let (_, layout) = apply(ABORT, &admitting(joiners, region), down, ABORT_AFTER).unwrap();
         assert!(joiners.iter().all(|number| layout.awaits_partitions(store(*number))));
     }
 }
