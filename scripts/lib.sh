@@ -160,6 +160,8 @@ need_test_tools() {
   apt_get install "for the tests" "${packages[@]}"
 }
 
+need_ip() { have ip || [ -x /usr/sbin/ip ] || apt_get install "for the tests in network namespaces" iproute2; }
+
 # Debian's redis-server is a link to redis-check-rdb. Installing that package would also start a system service.
 need_redis() {
   if have redis-server && have redis-cli; then return; fi

@@ -1,5 +1,5 @@
 //! Server CPU per operation with a feature, relative to none, on kept-alive connections. The feature is TLS and
-//! tokens in `scripts/bench security`, and a change feed in `scripts/bench changes`.
+//! tokens, or the peers' own encryption, in `scripts/bench security`, and a change feed in `scripts/bench changes`.
 //!
 //! Two three-node clusters take turns under `quorate bench`. The result is the round with the median ratio.
 
@@ -9,9 +9,11 @@ use crate::three_nodes::{Setup, ThreeNodes};
 use crate::{Result, launch, process};
 
 const TARGET_PERCENT: f64 = 15.0;
+const ENCRYPTION_TARGET_PERCENT: f64 = 10.0;
 const WORKLOADS: [(&str, &str); 3] =
     [("read, one", "--reads 100 -r one"), ("read, quorum", "--reads 100 -r quorum"), ("write, quorum", "--reads 0")];
 const SECURE_SETTINGS: &[&str] = &[
+    "cluster.secret_file=secret",
     "node.tls.cert_file=node.crt",
     "node.tls.key_file=node.key",
     "node.tls.ca_file=ca.crt",
@@ -21,23 +23,31 @@ const SECURE_SETTINGS: &[&str] = &[
 pub(crate) async fn security(options: &Options, report: &Report) -> Result<()> {
     let dir = process::scratch()?;
     let run = async |arguments| launch::command_in(dir.path(), options.quorate(), arguments).await;
-    run("cert ca --dir .").await?;
-    run("cert node node --dir .").await?;
-    let token = run("token create bench --file tokens --read * --write * --manage *").await?;
-    let mut files = vec![("token", token)];
-    for name in ["node.crt", "node.key", "ca.crt", "tokens"] {
+    run("credentials node --dir .").await?;
+    let mut files = Vec::new();
+    for name in ["secret", "node.crt", "node.key", "ca.crt", "tokens", "app.token"] {
         files.push((name, std::fs::read_to_string(dir.path().join(name))?));
     }
-    let setup = Setup { settings: SECURE_SETTINGS, files, client_flags: "--ca-file ca.crt --token-file token" };
+    let setup = Setup {
+        settings: SECURE_SETTINGS,
+        files,
+        client_flags: "--ca-file ca.crt --token-file app.token",
+        ..Setup::default()
+    };
     let featured = start(options, setup, "").await?;
-    compare(options, &featured, "Clear text | TLS and tokens", &WORKLOADS, report).await
+    compare(options, &featured, "Clear text | TLS and tokens", &WORKLOADS, TARGET_PERCENT, report).await?;
+    drop(featured);
+
+    let encrypting = start(options, Setup { encrypts_peers: true, ..Setup::default() }, "").await?;
+    let workload = [("write of 1 KiB, quorum", "--reads 0 --value-size 1KiB")];
+    compare(options, &encrypting, "Clear text | Encrypted peers", &workload, ENCRYPTION_TARGET_PERCENT, report).await
 }
 
 pub(crate) async fn changes(options: &Options, report: &Report) -> Result<()> {
     // The logs fill at once, so the result includes deleting old entries.
     let setup = Setup { settings: &["node.changes.max_bytes=4KiB"], ..Setup::default() };
     let featured = start(options, setup, "changes=true").await?;
-    compare(options, &featured, "No feed | `changes=true`", &WORKLOADS[2..], report).await
+    compare(options, &featured, "No feed | `changes=true`", &WORKLOADS[2..], TARGET_PERCENT, report).await
 }
 
 async fn start(options: &Options, setup: Setup, bucket_settings: &str) -> Result<ThreeNodes> {
@@ -63,6 +73,7 @@ async fn compare(
     featured: &ThreeNodes,
     columns: &str,
     workloads: &[(&str, &str)],
+    target_percent: f64,
     report: &Report,
 ) -> Result<()> {
     let rounds = if options.quick { 1 } else { 11 };
@@ -77,13 +88,13 @@ async fn compare(
         let (without, with) = pairs[rounds / 2];
         let [low, added, high] =
             [1, 2, 3].map(|quarter| pairs[rounds * quarter / 4]).map(|(without, with)| (with / without - 1.0) * 100.0);
-        let verdict = if added <= TARGET_PERCENT { "met" } else { "missed" };
+        let verdict = if added <= target_percent { "met" } else { "missed" };
         rows.push(format!(
             "{name} | {without:.1} us | {with:.1} us | {added:+.1} % | {low:+.0} to {high:+.0} % | {verdict}"
         ));
     }
     report.print(&[
-        format!("CPU per operation on three nodes, 100-byte values; target: at most +{TARGET_PERCENT} %"),
+        format!("CPU per operation on three nodes, 100-byte values unless named; target: at most +{target_percent} %"),
         table(&format!("Operation | {columns} | Added | Quartiles | Target"), rows),
     ]);
     Ok(())

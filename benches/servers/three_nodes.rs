@@ -18,6 +18,8 @@ pub(crate) struct Setup {
     /// The names and contents of files that `settings` and `client_flags` refer to.
     pub(crate) files: Vec<(&'static str, String)>,
     pub(crate) client_flags: &'static str,
+    /// Whether the nodes encrypt their traffic to each other, as on separate machines.
+    pub(crate) encrypts_peers: bool,
 }
 
 pub(crate) struct ThreeNodes {
@@ -33,7 +35,13 @@ impl ThreeNodes {
     pub(crate) async fn start(options: &Options, setup: Setup) -> Result<Self> {
         let mut settings: Vec<_> = setup.settings.iter().map(ToString::to_string).collect();
         settings.extend_from_slice(&options.settings);
-        let plan = launch::quorate(options.quorate(), NODES, &settings, options.first_port)?;
+        let mut plan = launch::quorate(options.quorate(), NODES, &settings, options.first_port)?;
+        if setup.encrypts_peers {
+            // This form of 127.0.0.1 counts as a name that may lead to another machine.
+            for (node, [.., peer]) in plan.nodes.iter_mut().zip(&plan.quorate_ports) {
+                *node += &format!(" --advertise 127.1:{peer}");
+            }
+        }
         let threads = Some(process::async_threads(NODES));
         let mut cluster = Self {
             nodes: Nodes::start_with_threads(&plan.program, &plan.nodes, &setup.files, threads)?,

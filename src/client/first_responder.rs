@@ -9,7 +9,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use reqwest::{Method, Url};
 
-use super::attempt::{self, Request};
+use super::attempt::{self, Destination, Request};
 use super::retry::Failure;
 use super::target::Target;
 use super::{Client, Inner};
@@ -83,7 +83,11 @@ impl Client {
     async fn responds(&self, target: &Target<'_>) -> bool {
         let path = if matches!(target, Target::Admin(_)) { "/livez" } else { "/v1/identity" };
         let request = Request::new(Method::GET, (path.to_owned(), Vec::new()));
-        let destination = self.inner.destination(target.url(&self.inner));
+        let destination = match target {
+            // The address may be a guess.
+            Target::Admin(url) => Destination::anonymous(url),
+            _ => self.inner.destination(target.url(&self.inner)),
+        };
         matches!(attempt::send(&self.inner.http, destination, &request, None).await, Ok(_) | Err(Failure::Rejected(_)))
     }
 }

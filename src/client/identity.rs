@@ -39,6 +39,15 @@ impl ExpectedMember {
 }
 
 impl Client {
+    /// Returns whether a node answers at the first endpoint. Sends no token.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn leads_to_node(&self) -> bool {
+        let destination = super::Destination::anonymous(&self.inner.endpoints[0]);
+        let response =
+            super::attempt::send(&self.inner.http, destination, &super::routing::identity_request(), None).await;
+        response.is_ok_and(|response| decode_json::<crate::kv::admin::MemberIdentity>(&response).is_ok())
+    }
+
     /// Makes admin requests fail unless the admin endpoint leads to the member `name` of `cluster`.
     #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only the CLI discovers addresses"))]
     pub(crate) fn expect_member(&self, cluster: &str, name: &str) {

@@ -52,6 +52,7 @@ mod degraded;
 mod elements;
 mod failover;
 mod first_responder;
+mod guessed_admin;
 mod handle;
 mod health;
 mod identity;
@@ -176,6 +177,8 @@ struct Inner {
     last_responses: first_responder::LastResponses,
     router: Router,
     expected: OnceLock<identity::ExpectedMember>,
+    /// Set if the admin endpoints were guessed.
+    guessed_admin: OnceLock<guessed_admin::Confirmed>,
     env: Env,
 }
 
@@ -239,6 +242,7 @@ impl Client {
             last_responses: Default::default(),
             router: Router::default(),
             expected: OnceLock::new(),
+            guessed_admin: OnceLock::new(),
             env,
         };
         Ok(Self {

@@ -73,6 +73,9 @@ impl Target<'_> {
         mut time: Option<Duration>,
         mut retry_age: Option<Duration>,
     ) -> Result<SuccessResponse, Failure> {
+        if let Self::Admin(url) = self {
+            Box::pin(super::guessed_admin::confirm(client, url)).await?;
+        }
         let Self::Member(member) = self else {
             let request = request.for_attempt(retry_age);
             return attempt::send(&client.http, client.destination(self.url(client)), &request, time).await;

@@ -66,7 +66,8 @@ enum FoldError {
     Peer(#[from] ExtensionError),
     #[error(transparent)]
     Replica(#[from] ReplicaError),
-    #[error(transparent)]
+    /// Only the code is shown, because the message may name a key.
+    #[error("a request failed with {}", .0.code.as_str())]
     Request(#[from] Error),
 }
 

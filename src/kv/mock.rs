@@ -548,6 +548,7 @@ impl NodeView for MockNode {
             owners: ["a", "b", "c"].map(owner).to_vec(),
             fallbacks: Vec::new(),
             actor: ACTOR.to_string(),
+            key_id: String::new(),
         })
     }
 

@@ -44,6 +44,7 @@ pub(crate) use offline::{salvage, verify_snapshot};
 #[cfg(feature = "cli")]
 pub(crate) use {
     admin::faults::emulate_round_trip,
+    lifecycle::exposure::Exposure,
     lifecycle::listeners::{ListenerConfig, set_http_limits},
 };
 

@@ -84,7 +84,7 @@ pub(crate) struct NodeState {
     /// Registry for listing and controlling the workers.
     pub(super) worker_registry: WorkerRegistry,
     pub(super) transport: Arc<dyn Transport>,
-    pub(super) keys: Mutex<Option<Arc<TokenKeys>>>,
+    pub(super) keys: Arc<Mutex<Option<Arc<TokenKeys>>>>,
     pub(super) draining: AtomicBool,
     /// Whether the node is handing over its data, or has done so.
     pub(super) is_leaving: Setting<bool>,

@@ -243,7 +243,11 @@ struct Call {
 
 impl Call {
     async fn run(self, sent: &mut bool) -> Result<CallResponse, CallError> {
-        let Dialed { connection, hello } = self.connection().await?;
+        let Dialed { connection, hello } = loop {
+            if let Some(open) = self.connection().await? {
+                break open;
+            }
+        };
         if let Some(expect) = self.expect.filter(|expect| *expect != hello.store) {
             let text = format!("{} holds store {}, not {expect}", self.to, hello.store);
             // The connection may be stale, so drop it and let the next call reconnect. Over TCP, a ping or a mismatched
@@ -263,13 +267,14 @@ impl Call {
         Ok(CallResponse { from: hello, reply })
     }
 
-    /// Returns the existing connection to the peer, or opens one.
-    async fn connection(&self) -> Result<Dialed, CallError> {
+    /// Returns the existing connection to the peer, or opens one. Returns `None` if this node's identity has changed
+    /// meanwhile, in which case the caller dials again, as over TCP.
+    async fn connection(&self) -> Result<Option<Dialed>, CallError> {
         let (hello, handler) = {
             let mut fabric = self.net.fabric();
             let Some((_, endpoint)) = fabric.endpoint_of(self.process) else { return Err(not_serving()) };
             if let Some(open) = endpoint.dialed.get(&self.to) {
-                return Ok(open.clone());
+                return Ok(Some(open.clone()));
             }
             (endpoint.hello.clone(), endpoint.handler.clone())
         };
@@ -281,18 +286,16 @@ impl Call {
         let opened = receiver.await.map_err(|_| not_serving())??;
         let mut fabric = self.net.fabric();
         let Some((_, endpoint)) = fabric.endpoint_of(self.process) else { return Err(not_serving()) };
-        if !Arc::ptr_eq(&endpoint.hello, &hello) {
-            return Err(CallError::not_sent("this node's identity changed while connecting"));
-        }
-        let handler = endpoint.handler.clone();
+        let handler = Arc::ptr_eq(&endpoint.hello, &hello).then(|| endpoint.handler.clone());
         drop(fabric);
+        let Some(handler) = handler else { return Ok(None) };
         admit(&*handler, &hello, &opened.hello, &Greeting::default())
             .map_err(|reason| reason.into_call_error(&self.to))?;
         let mut fabric = self.net.fabric();
         if let Some((_, endpoint)) = fabric.endpoint_of(self.process) {
             endpoint.dialed.insert(self.to.clone(), opened.clone());
         }
-        Ok(opened)
+        Ok(Some(opened))
     }
 
     fn wait_for(&self, wait: impl FnOnce(u64) -> Wait) -> Result<Registered, CallError> {

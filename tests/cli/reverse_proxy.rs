@@ -107,14 +107,14 @@ impl Proxy {
 
     /// Starts nginx with its own defaults.
     fn with_defaults(first: &str, second: &str) -> Self {
-        let server = "server { listen 8080; location /db/ { proxy_pass http://nodes/; } }";
+        let server = "server { listen 127.0.0.1:8080; location /db/ { proxy_pass http://nodes/; } }";
         Self::start(&format!("upstream nodes {{ server {first}; server {second}; }} {server}"))
     }
 
     fn start(block: &str) -> Self {
         let address = ports::free_addresses(1).remove(0);
-        assert!(block.contains("listen 8080;"), "{block}");
-        let block = block.replace("listen 8080;", &format!("listen {address};"));
+        assert!(block.contains("listen 127.0.0.1:8080;"), "{block}");
+        let block = block.replace("127.0.0.1:8080", &address);
 
         let files = tempfile::tempdir().unwrap();
         let paths =

@@ -18,7 +18,7 @@ fn invalid_configuration_exits_with_2_and_suggests_a_fix() {
         (&["--config", "/none.toml"], "cannot be read"),
         (&["--set", "node.zone"], "KEY=VALUE"),
         (&["--set", "node.limits.max_value=1"], "1MiB"),
-        (&["--client-listen", "0.0.0.0:7400"], "without a cluster secret"),
+        (&["--client-listen", "0.0.0.0:7400"], "node.access.tokens_file: is required"),
         (&["--seed", "127.0.0.1:1", "--bootstrap-expect", "2"], "the command line: node.bootstrap_expect"),
         (&["--set", "cluster.w=any"], "cluster.w: got any, which can be set only per request or per bucket"),
         (

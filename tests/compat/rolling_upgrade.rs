@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use quorate::Level;
 
 use crate::support::server::{Server, free_ports, start_all};
+use crate::support::wait::until;
 use crate::workloads::{Checks, Load};
 use crate::{Release, current_binary, enable_redis, format_6_data, name_of, run_cli, wait_for_one_layout};
 
@@ -103,4 +104,57 @@ async fn upgrade_and_downgrade_fail_no_request_and_lose_no_write() {
     let rounds = cluster.load.stop().await;
     Load::assert_stored(&cluster.servers[0], rounds, Level::All).await;
     println!("{rounds} rounds of writes were acknowledged, and all are stored");
+}
+
+/// Follows `docs/upgrade.md` on a cluster that has a secret and neither tokens nor TLS.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the released binary: scripts/test upgrade"]
+async fn peers_beyond_loopback_start_to_encrypt_and_then_refuse_the_previous_release() {
+    let root = tempfile::tempdir().unwrap();
+    let [secret, config] = ["secret", "quorate.toml"].map(|name| root.path().join(name));
+    std::fs::write(&secret, "the secret of a test cluster").unwrap();
+    std::fs::write(&config, "").unwrap();
+    let mut servers = Server::cluster(3, root.path());
+    for server in &mut servers {
+        configure(server, Release::PREVIOUS.binary());
+        server.set("cluster.secret_file", secret.to_str().unwrap());
+        // This form of 127.0.0.1 counts as a name that may lead to another machine.
+        server.set("node.advertise", &format!("127.1:{}", server.ports.peer));
+        server.set("node.advertise_client", &server.client_address());
+    }
+    start_all(&mut servers).await;
+    let checks = Checks::create(&servers[0], root.path()).await;
+    let mut cluster = Cluster { root: root.path(), load: Load::start(&servers), servers, checks };
+
+    let with_config = format!("--config={}", config.display());
+    let upgrade = |server: &mut Server| {
+        server.binary = current_binary();
+        server.flags.push(with_config.clone());
+    };
+    let downgrade = |server: &mut Server| {
+        server.binary = Release::PREVIOUS.binary();
+        server.flags.retain(|flag| *flag != with_config);
+    };
+    for index in 0..3 {
+        cluster.restart(index, "upgraded", upgrade).await;
+    }
+
+    assert!(cluster.servers[2].terminate().success());
+    downgrade(&mut cluster.servers[2]);
+    cluster.servers[2].start();
+    until("it is refused", async || cluster.servers[2].log().contains("cannot encrypt")).await;
+    cluster.load.wait_for_more_writes().await;
+
+    std::fs::write(&config, "node.tls.mode = 'allowed'").unwrap();
+    cluster.servers[..2].iter().for_each(|server| server.signal("HUP"));
+    cluster.servers[2].wait_until_up(3).await;
+    for index in 0..2 {
+        cluster.restart(index, "downgraded", downgrade).await;
+    }
+
+    // What a node knew before its downgrade must not make it refuse the others.
+    std::fs::write(&config, "").unwrap();
+    cluster.restart(0, "upgraded again", upgrade).await;
+    let rounds = cluster.load.stop().await;
+    Load::assert_stored(&cluster.servers[0], rounds, Level::All).await;
 }

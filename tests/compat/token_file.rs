@@ -32,7 +32,7 @@ test_releases!(grant_the_same_rights: V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0, V0
 async fn grant_the_same_rights(release: Release) {
     let root = release.unpack_fixture();
     let mut server = Server::fresh(root.path(), "secured", &[]);
-    server.set("node.access.tokens_file", root.path().join("tokens").to_str().unwrap());
+    server.require_tokens(&root.path().join("tokens"));
     server.set("node.timeout", "10s");
     server.start();
     let status = async |token: &str, method: Method, path: &str| {

@@ -2,7 +2,7 @@
 
 import { execFile, spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -46,6 +46,13 @@ export class Cluster {
     const numbers = Array.from({ length: size }, (_, index) => index + 1);
     numbers.forEach((number) => this.startNode(number));
     await Promise.all(numbers.map((number) => this.waitUntilReady(number)));
+  }
+
+  /** Returns the flags with which the nodes require the tokens in `file`. Tokens need a cluster secret. */
+  tokenFlags(file) {
+    const secret = join(this.directory, 'secret');
+    writeFileSync(secret, 'the secret of a test cluster');
+    return [`--set=node.access.tokens_file=${file}`, `--set=cluster.secret_file=${secret}`];
   }
 
   #address = (number, service) => `127.0.0.1:${this.base + 10 * (number - 1) + this.offsets[service]}`;

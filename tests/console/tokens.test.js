@@ -16,7 +16,7 @@ describe('tokens', () => {
     for (const [name, flags] of Object.entries(rights)) {
       tokens[name] = await quorate('token', 'create', name, `--file=${file}`, ...flags);
     }
-    await cluster.start(1, '--enable-faults', `--set=node.access.tokens_file=${file}`);
+    await cluster.start(1, '--enable-faults', ...cluster.tokenFlags(file));
     for (const bucket of ['carts', 'secrets']) await cluster.put(bucket, 'anna', 'tea', bearer('writer'));
   });
   after(() => cluster.stop());

@@ -20,7 +20,7 @@ describe('usage', () => {
     for (const [name, flags] of Object.entries(TOKENS)) {
       tokens[name] = await quorate('token', 'create', name, `--file=${file}`, ...flags);
     }
-    await cluster.start(2, '--set=cluster.partitions=64', `--set=node.access.tokens_file=${file}`);
+    await cluster.start(2, '--set=cluster.partitions=64', ...cluster.tokenFlags(file));
   });
   after(() => cluster.stop());
   const test = browserTests();

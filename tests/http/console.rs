@@ -110,7 +110,9 @@ async fn every_file_is_served_without_a_token_under_a_strict_policy_and_within_t
 
 #[tokio::test]
 async fn without_tokens_the_admin_port_serves_no_data_and_the_console_uses_the_client_port() {
-    let node = start(single_node().client_listen(LOOPBACK).admin_listen(LOOPBACK)).await;
+    let mut options = quorate::node::NodeOptions::default();
+    options.access.allowed_hosts = vec!["db.test".into(), "localhost.db.test".into()];
+    let node = start(single_node().options(options).client_listen(LOOPBACK).admin_listen(LOOPBACK)).await;
     let (client, admin) = (node.client_addr().unwrap().port(), node.admin_addr().unwrap().port());
     // A tunnel or a proxy to the admin port can send exactly what a local browser sends.
     assert_no_data(&node, &[("host", &format!("localhost:{admin}")), FROM_SCRIPT], 403).await;
@@ -176,8 +178,8 @@ async fn an_admin_listener_that_reaches_further_than_the_client_listener_serves_
     let directory = tempfile::tempdir().unwrap();
     let tokens = tokens_file(directory.path());
     for (builder, reason) in [
-        (single_node().admin_listen(LOOPBACK), "no client listener"),
-        (single_node().admin_listen(LOOPBACK).tokens_file(&tokens), "no client listener"),
+        (single_node().insecure(true).admin_listen(LOOPBACK), "no client listener"),
+        (single_node().insecure(true).admin_listen(LOOPBACK).tokens_file(&tokens), "no client listener"),
         (builder(LOOPBACK, ANYWHERE).admin_token("writer"), "without tokens"),
         // A firewall may be all that protects the client port.
         (builder(ANYWHERE, ANYWHERE).admin_token("writer"), "without tokens"),

@@ -99,7 +99,7 @@ async fn the_page_needs_no_token_and_names_the_apis_that_do() {
     let tokens = directory.path().join("tokens");
     std::fs::write(&tokens, format!("ops blake3:{} admin\n", blake3::hash(b"secret"))).unwrap();
     for (secured, advice) in [
-        (builder().tokens_file(tokens), "The APIs need a token"),
+        (builder().secret("sixteen bytes or more").tokens_file(tokens), "The APIs need a token"),
         (builder().admin_token("secret"), "The admin API needs a token"),
     ] {
         let (node, client, admin) = start(secured.client_listen(LOOPBACK).admin_listen(LOOPBACK)).await;

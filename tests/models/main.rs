@@ -17,6 +17,7 @@ mod clock;
 mod clock_verdict;
 mod contexts;
 mod dot_uniqueness;
+mod encryption;
 mod expiry;
 mod explore;
 mod first_attempt;

@@ -33,6 +33,13 @@ fn listen_ports(node: &toml::Value) -> [u16; 4] {
     ["client_listen", "admin_listen", "peer_listen", "redis_listen"].map(|key| port(node[key].as_str().unwrap()))
 }
 
+/// Returns the paths of the secret, the tokens and the TLS files in a configuration.
+fn credential_files(config: &toml::Table) -> [&str; 5] {
+    let (access, tls) = (&config["node"]["access"], &config["node"]["tls"]);
+    [&config["cluster"]["secret_file"], &access["tokens_file"], &tls["ca_file"], &tls["cert_file"], &tls["key_file"]]
+        .map(|path| path.as_str().unwrap())
+}
+
 /// Asserts that the admin listener serves `path` without a token.
 fn assert_health_route(path: &str) {
     let document: Value = serde_json::from_slice(&quorate::server::http::openapi::admin()).unwrap();
@@ -137,9 +144,9 @@ fn serve_one_request() -> String {
 /// Docker can pass the host's proxy variables to every container.
 #[test]
 fn health_checks_bypass_proxies() {
-    for file in ["Dockerfile", "config/compose.yaml", "config/compose.tls.yaml"] {
-        let text = read(file).replace("/run/secrets/tls-ca", "/dev/null");
-        // The image has a JSON array, and the Compose files have a shell command.
+    for file in ["Dockerfile", "config/compose.yaml"] {
+        let text = read(file).replace("/run/secrets/ca.crt", "/dev/null");
+        // The image has a JSON array, and the Compose file has a shell command.
         let text = text.replace(['"', '\'', ',', '[', ']'], "");
         let (_, rest) = text.split_once("CMD curl ").or_else(|| text.split_once("test: curl ")).unwrap();
         let mut options: Vec<String> = rest.lines().next().unwrap().split(' ').map(str::to_owned).collect();
@@ -193,13 +200,13 @@ fn compose_file_describes_a_three_node_cluster() {
         let all: Vec<String> = nodes.iter().map(|(name, _)| format!("{name}:{peer}")).collect();
         assert_eq!(seeds, all, "{name} has other seeds");
         assert!(zones.insert(node_config["zone"].as_str().unwrap().to_owned()), "{name}: a zone twice");
-        for secret in [&config["cluster"]["secret_file"], &node_config["admin_token_file"]] {
-            let secret = secret.as_str().unwrap().strip_prefix("/run/secrets/").unwrap();
+        for secret in credential_files(&config) {
+            let secret = secret.strip_prefix("/run/secrets/").unwrap();
             assert!(node["secrets"].as_array().unwrap().contains(&secret.into()), "{name} is not given {secret}");
             assert!(compose["secrets"].as_object().unwrap().contains_key(secret), "{secret} is not declared");
         }
         let target = node["healthcheck"]["test"].as_str().unwrap().rsplit_once(' ').unwrap().1;
-        assert_health_route(target.strip_prefix(&format!("http://127.0.0.1:{admin}")).unwrap());
+        assert_health_route(target.strip_prefix(&format!("https://127.0.0.1:{admin}")).unwrap());
         assert!(seconds(node["stop_grace_period"].as_str().unwrap()) > shutdown_seconds());
     }
     let scraped = yaml::document(&read("config/prometheus/prometheus.yml"));
@@ -207,6 +214,8 @@ fn compose_file_describes_a_three_node_cluster() {
     let targets: Vec<String> = nodes.iter().map(|(name, _)| format!("{name}:{admin}")).collect();
     assert_eq!(job["static_configs"][0]["targets"], serde_json::json!(targets));
     assert_eq!(job["job_name"], "quorate");
+    assert_eq!(job["authorization"]["credentials_file"], "/run/secrets/monitor.token");
+    assert_eq!(services["prometheus"]["secrets"], serde_json::json!(["ca.crt", "monitor.token"]));
     for rules in scraped["rule_files"].as_array().unwrap() {
         assert!(root().join("config/prometheus").join(rules.as_str().unwrap()).is_file(), "{rules}");
     }
@@ -327,6 +336,7 @@ fn pod_probes_mounts_and_grace_period_match_the_server() {
     {
         let target = &node[probe]["httpGet"];
         assert_eq!((&target["path"], &target["port"]), (&path.into(), &"admin".into()), "{probe}");
+        assert_eq!(target["scheme"], "HTTPS");
         assert_health_route(path);
     }
     let file = "packaging/kubernetes/quorate.toml";
@@ -346,9 +356,11 @@ fn pod_probes_mounts_and_grace_period_match_the_server() {
         .map(|mount| (mount["name"].as_str().unwrap(), mount["mountPath"].as_str().unwrap()))
         .collect();
     assert_eq!(config["node"]["data_dir"].as_str(), Some(mounts["data"]));
-    for secret in [&config["cluster"]["secret_file"], &config["node"]["admin_token_file"]] {
-        let key = secret.as_str().unwrap().strip_prefix(mounts["secrets"]).unwrap().trim_start_matches('/');
-        assert!(read("packaging/kubernetes/kustomization.yaml").contains(&format!("--from-literal={key}=")), "{key}");
+    let guide = read("docs/guides/packaging.md");
+    let (in_secret, _) = guide.split_once("--from-file=credentials/{").unwrap().1.split_once('}').unwrap();
+    for secret in credential_files(&config) {
+        let key = secret.strip_prefix(mounts["secrets"]).unwrap().trim_start_matches('/');
+        assert!(in_secret.split(',').any(|file| file == key), "{key}");
     }
     assert!(node["args"].as_array().unwrap().contains(&format!("{}/quorate.toml", mounts["config"]).into()));
     assert!(!objects.keys().any(|name| name.starts_with("Secret/")), "the manifests must not ship a secret");
@@ -384,11 +396,10 @@ fn pods_are_unprivileged_and_run_as_the_image_user() {
 
 #[test]
 fn kubectl_accepts_the_kustomizations() {
-    for (directory, has_tls) in [("packaging/kubernetes", false), ("packaging/kubernetes-tls", true), (FLEET, false)] {
+    for directory in ["packaging/kubernetes", "packaging/kubernetes-backup", "packaging/kubernetes-archive", FLEET] {
         let Some(output) = tool("kubectl", &["kustomize", directory], &root()) else { return };
         let text = output_text(&output);
         assert!(output.status.success(), "{text}");
-        assert_eq!(text.contains("secretName: quorate-tls"), has_tls, "{text}");
     }
 }
 

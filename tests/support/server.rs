@@ -83,6 +83,14 @@ impl Server {
         self.flags.push(format!("--set={key}={value}"));
     }
 
+    /// Requires the tokens in a file from the next start on. They need a cluster secret, which this also sets.
+    pub(crate) fn require_tokens(&mut self, file: &Path) {
+        let secret = self.directory.with_extension("secret");
+        std::fs::write(&secret, "the secret of a test cluster").unwrap();
+        self.set("cluster.secret_file", secret.to_str().unwrap());
+        self.set("node.access.tokens_file", file.to_str().unwrap());
+    }
+
     /// Sets `node.limits.transfer_rate` in a configuration file, which a running node reloads. The first call must
     /// precede the start.
     pub(crate) fn set_transfer_rate(&mut self, rate: &str) {

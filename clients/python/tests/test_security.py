@@ -6,6 +6,7 @@ from cluster import Cluster, quorate, until
 from quorate import Client, ErrorCode, NotAppliedError, RequestError
 
 SETTINGS = [
+    "cluster.secret_file=certs/secret",
     "node.tls.ca_file=certs/ca.crt",
     "node.tls.cert_file=certs/n1.crt",
     "node.tls.key_file=certs/n1.key",
@@ -14,8 +15,7 @@ SETTINGS = [
 
 
 def test_a_client_needs_the_ca_and_a_token_with_the_right(tmp_path):
-    quorate("cert", "ca", cwd=tmp_path)
-    quorate("cert", "node", "n1", cwd=tmp_path)
+    quorate("credentials", "n1", "--dir=certs", cwd=tmp_path)
     token = quorate("token", "create", "shop", "--file=tokens", "--read=carts", "--write=carts", cwd=tmp_path)
     manager = quorate("token", "create", "admin", "--file=tokens", "--manage=carts", cwd=tmp_path)
     ca_file = tmp_path / "certs/ca.crt"

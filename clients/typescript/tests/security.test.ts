@@ -25,10 +25,10 @@ test('a printed lock does not show the token', async () => {
 
 test('a client needs the CA and a token with the right', async () => {
   const cluster = await Cluster.create(1);
-  await cluster.quorate('cert', 'ca');
-  await cluster.quorate('cert', 'node', 'n1');
+  await cluster.quorate('credentials', 'n1', '--dir=certs');
   const token = await cluster.quorate('token', 'create', 'shop', '--file=tokens', '--read=carts', '--write=carts');
   cluster.settings = [
+    'cluster.secret_file=certs/secret',
     'node.tls.ca_file=certs/ca.crt',
     'node.tls.cert_file=certs/n1.crt',
     'node.tls.key_file=certs/n1.key',

@@ -46,6 +46,8 @@ Examples:
 const CA_NAME: &str = "ca";
 const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 const MAX_DAYS: i64 = 36_500;
+const CA_DAYS: i64 = 3650;
+const NODE_DAYS: i64 = 365;
 
 #[derive(Args, Debug)]
 pub(super) struct CertArgs {
@@ -62,7 +64,7 @@ enum CertCommand {
     #[command(after_help = CA)]
     Ca {
         /// Validity in days.
-        #[arg(long, value_name = "N", default_value = "3650", value_parser = value_parser!(i64).range(1..=MAX_DAYS))]
+        #[arg(long, value_name = "N", default_value_t = CA_DAYS, value_parser = value_parser!(i64).range(1..=MAX_DAYS))]
         days: i64,
     },
     /// Create a node certificate signed by the CA.
@@ -79,7 +81,7 @@ struct NodeCertArgs {
     #[arg(long = "host", value_name = "HOST", value_delimiter = ',', value_parser = parse_host)]
     hosts: Vec<String>,
     /// Validity in days.
-    #[arg(long, value_name = "N", default_value = "365", value_parser = value_parser!(i64).range(1..=MAX_DAYS))]
+    #[arg(long, value_name = "N", default_value_t = NODE_DAYS, value_parser = value_parser!(i64).range(1..=MAX_DAYS))]
     days: i64,
     /// Replace the node's existing certificate and key.
     #[arg(long)]
@@ -88,9 +90,9 @@ struct NodeCertArgs {
 
 #[derive(Debug, thiserror::Error)]
 #[error("expected a DNS name or an IP address, without a scheme or port")]
-struct InvalidHost;
+pub(super) struct InvalidHost;
 
-fn parse_host(text: &str) -> Result<String, InvalidHost> {
+pub(super) fn parse_host(text: &str) -> Result<String, InvalidHost> {
     let host = text.trim().trim_matches(['[', ']']).trim_end_matches('.');
     ServerName::try_from(host.strip_prefix("*.").unwrap_or(host)).map(|_| host.to_owned()).map_err(|_| InvalidHost)
 }
@@ -106,6 +108,25 @@ pub(super) fn cert(args: &CertArgs) -> Result<(), Failure> {
         CertCommand::Ca { days } => create_ca(&args.dir, *days),
         CertCommand::Node(node) => create_node(&args.dir, node),
     }
+}
+
+/// Creates the CA and a certificate for each name, unless it exists. Each is also valid for `hosts`.
+pub(super) fn create_missing(dir: &Path, names: &[String], hosts: &[String]) -> Result<(), Failure> {
+    if !PemFiles::new(dir, CA_NAME).certificate.exists() {
+        create_ca(dir, CA_DAYS)?;
+    }
+    for name in names {
+        let certificate = PemFiles::new(dir, name).certificate;
+        if certificate.exists() && !name.eq_ignore_ascii_case(CA_NAME) {
+            note(&format!("kept {}; to change or renew it, use `quorate cert node --force`", certificate.display()));
+        } else {
+            create_node(
+                dir,
+                &NodeCertArgs { name: name.clone(), hosts: hosts.to_vec(), days: NODE_DAYS, force: false },
+            )?;
+        }
+    }
+    Ok(())
 }
 
 fn create_ca(dir: &Path, days: i64) -> Result<(), Failure> {

@@ -1,5 +1,6 @@
 //! `quorate dev`: runs a development cluster in one process.
 
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +14,13 @@ use crate::cli::daemon::running::{RunningNode, has_durable_storage};
 use crate::cli::support::args::DevArgs;
 use crate::cli::support::output::{Failure, OutputStyle, note, print};
 use crate::cli::support::signals::Signals;
+use crate::cli::support::staged_file::write_failure;
 use crate::dynamo::cluster::JoinState;
 use crate::dynamo::replica::Reserve;
 use crate::node::FaultHost;
 use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
+use crate::platform::storage::privacy;
 
 /// Capacity of the queue of kill and restart requests.
 const NODE_ACTION_CAPACITY: usize = 64;
@@ -44,7 +47,7 @@ impl ScratchDir {
     pub(super) fn new(name: &str) -> Result<Self, Failure> {
         let unique = Env::real().entropy.u64();
         let path = std::env::temp_dir().join(format!("{name}-{}-{unique:016x}", std::process::id()));
-        std::fs::create_dir(&path).map_err(|error| {
+        std::fs::DirBuilder::new().mode(0o700).create(&path).map_err(|error| {
             let text = format!("cannot create the temporary directory {}: {error}", path.display());
             Failure::general(text, "set TMPDIR to a writable directory")
         })?;
@@ -107,6 +110,9 @@ pub(super) async fn dev(mut args: DevArgs) -> Result<(), Failure> {
         (None, Some(scratch)) => scratch.path().to_owned(),
         (None, None) => PathBuf::new(),
     };
+    let is_node = |path: &Path| (1..=args.nodes).any(|node| path.ends_with(format!("n{node}")));
+    privacy::create(&root).map_err(|error| write_failure(&root, &error))?;
+    privacy::restrict_own(&root, is_node);
     let (sender, mut actions) = mpsc::channel(NODE_ACTION_CAPACITY);
     let host: Arc<dyn FaultHost> = Arc::new(SharedProcess(sender));
     let mut nodes = Vec::new();
@@ -190,8 +196,10 @@ async fn apply_node_action(nodes: &mut [Member], action: NodeAction, host: &Arc<
 async fn start(args: &DevArgs, root: &Path, nodes: &mut Vec<Member>, host: &Arc<dyn FaultHost>) -> Result<(), Failure> {
     let port = |node: u16, service: u16| args.base_port + 10 * node + service;
     let seeds: Vec<String> = (0..args.nodes).map(|node| format!("127.0.0.1:{}", port(node, 2))).collect();
+    let secret = super::token::random_text()?;
     for node in 0..args.nodes {
-        let resolved = node_settings(node, args, root, &seeds, |service| format!("127.0.0.1:{}", port(node, service)))?;
+        let address = |service| format!("127.0.0.1:{}", port(node, service));
+        let resolved = node_settings(node, args, root, &seeds, &secret, address)?;
         let mut member = Member { resolved, running: None, distant_peers: distant_peers(node, args, &seeds) };
         member.start(host).await?;
         nodes.push(member);
@@ -223,6 +231,7 @@ fn node_settings(
     args: &DevArgs,
     root: &Path,
     seeds: &[String],
+    secret: &str,
     address: impl Fn(u16) -> String,
 ) -> Result<ResolvedSettings, Failure> {
     let mut settings = Settings {
@@ -245,6 +254,10 @@ fn node_settings(
     settings.config.node.seeds = if args.nodes > 1 { seeds.to_vec() } else { Vec::new() };
 
     settings.apply_flags(&args.settings).map_err(usage_failure)?;
+    if settings.options.access.tokens_file.is_some() && settings.config.cluster.secrets.is_empty() {
+        // Tokens need a secret. A `cluster.secret_file` replaces this one.
+        settings.config.cluster.secrets = vec![secret.into()];
+    }
     settings.options.cache.allowed_origins.extend_from_slice(&args.allow_origin);
     if let Some(rate) = args.staleness_sample {
         settings.options.staleness_sample = rate;

@@ -9,6 +9,7 @@ mod cert;
 mod compact;
 mod config;
 mod confirm_clock;
+mod credentials;
 mod delete_range;
 mod demo;
 mod dev;
@@ -66,6 +67,7 @@ use cert::{CERT, CertArgs};
 use compact::COMPACT;
 use config::{CONFIG, ConfigArgs};
 use confirm_clock::{CONFIRM_CLOCK, ConfirmClockArgs};
+use credentials::{CREDENTIALS, CredentialsArgs};
 use doctor::{DOCTOR, DoctorArgs};
 use drain::{DRAIN, DrainArgs};
 use export::{EXPORT, ExportArgs};
@@ -255,6 +257,9 @@ enum Command {
     /// Inject or clear faults in a test cluster.
     #[command(after_help = FAULT)]
     Fault(FaultArgs),
+    /// Create a cluster's secret, tokens, CA and certificates.
+    #[command(after_help = CREDENTIALS)]
+    Credentials(CredentialsArgs),
     /// Create a CA and node certificates for TLS.
     #[command(after_help = CERT)]
     Cert(CertArgs),
@@ -293,6 +298,7 @@ impl Cli {
             Command::Siblings(args) => Box::pin(siblings::siblings(args)).await,
             Command::Resolve(args) => Box::pin(siblings::resolve(args)).await,
             Command::Config(args) => config::config(args),
+            Command::Credentials(args) => credentials::credentials(&args),
             Command::Cert(args) => cert::cert(&args),
             Command::Token(args) => token::token(args),
             Command::Doctor(args) => Box::pin(doctor::doctor(*args)).await,

@@ -244,6 +244,9 @@ pub(super) async fn show_replicas(args: WhereArgs) -> Result<(), Failure> {
         let each = owners.fallbacks.iter().map(|node| format!("{} ({})", node.node, node.state));
         text += &format!("fallback nodes for --sloppy requests: {}\n", each.collect::<Vec<_>>().join(", "));
     }
+    if wide {
+        text += &format!("key_id in the nodes' logs: {}\n", owners.key_id);
+    }
     print(format!("{id}  partition {}  token {}  layout {}\n\n{text}", owners.partition, owners.token, owners.layout))
 }
 

@@ -38,10 +38,10 @@ pub(super) async fn server(args: ServerArgs) -> Result<(), Failure> {
     for ignored in &settings.ignored {
         warn!(ignored, "ignoring an environment variable");
     }
-    if settings.insecure && settings.config.cluster.secrets.is_empty() {
+    if let Err(missing) = settings.exposure().check() {
         warn!(
-            "running with --insecure and no cluster secret: anyone who can reach this node's ports has full access \
-         to its data"
+            missing = missing.entry,
+            "running with node.insecure: anyone who reaches this node has full access to its data"
         );
     }
     if !has_durable_storage() {

@@ -254,7 +254,9 @@ async fn fetch_writer_names(client: &Client, connection: &ConnectionArgs, id: &O
     let query = |node: OwnerView| async move {
         let url = connection.credentials.discovered_url(&connection.endpoints, &node.client);
         let direct = client_with(connection, |config| (config.endpoints, config.max_attempts) = (vec![url], 1)).ok()?;
-        let reply = Env::real().timeout(ACTOR_LOOKUP_TIMEOUT, direct.owners(id)).await.ok()?.ok()?;
+        // A member whose client listener is on loopback advertises an address at which another program may listen.
+        let owners = async { if direct.leads_to_node().await { direct.owners(id).await.ok() } else { None } };
+        let reply = Env::real().timeout(ACTOR_LOOKUP_TIMEOUT, owners).await.ok()??;
         Some((ActorId(u64::from_str_radix(&reply.actor, 16).ok()?), node.node))
     };
     join_all(up.map(query)).await.into_iter().flatten().collect()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -185,7 +185,26 @@ fn create(
     if grants.is_empty() {
         return Err(Failure::usage("a token needs a right", "add --read, --write, --manage, --monitor or --admin"));
     }
-    let secret = generate_secret()?;
+    // Printed first, so that a failure cannot leave a token whose secret is lost.
+    add(&file.path, name, grants, max_rate, expiry, |secret| print(format!("{secret}\n")))?;
+    note(&format!("created token {name}, which cannot be shown again; {RELOAD_ADVICE}"));
+    if let Some(expiry) = expiry {
+        note(&format!("it expires at {expiry}"));
+    }
+    Ok(())
+}
+
+/// Adds a token to the file at `path`, once `deliver` has passed its secret on.
+pub(super) fn add(
+    path: &Path,
+    name: &str,
+    grants: BTreeSet<Grant>,
+    max_rate: Option<NonZeroU64>,
+    expiry: Option<Expiry>,
+    deliver: impl FnOnce(&str) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let file = TokenFile { path: path.to_owned() };
+    let secret = format!("{SECRET_PREFIX}{}", random_text()?);
     let token = Token::new(name, blake3::hash(secret.as_bytes()), grants)
         .map_err(|error| Failure::usage(error.to_string(), "use a name such as `shop`"))?
         .with_max_rate(max_rate)
@@ -196,21 +215,16 @@ fn create(
         let next = "choose another name, or first remove it with `quorate token revoke`";
         return Err(Failure::general(format!("a token named {name} already exists"), next));
     }
-    // Printed first, so that a failure cannot leave a token whose secret is lost.
-    print(format!("{secret}\n"))?;
-    staged.commit(&format!("{text}{token}\n"))?;
-    note(&format!("created token {name}, which cannot be shown again; {RELOAD_ADVICE}"));
-    if let Some(expiry) = expiry {
-        note(&format!("it expires at {expiry}"));
-    }
-    Ok(())
+    deliver(&secret)?;
+    staged.commit(&format!("{text}{token}\n"))
 }
 
-fn generate_secret() -> Result<String, Failure> {
+/// Returns 256 random bits as text.
+pub(super) fn random_text() -> Result<String, Failure> {
     let mut bytes = [0; 32];
     let filled = rustls::crypto::aws_lc_rs::default_provider().secure_random.fill(&mut bytes);
     filled.map_err(|_| Failure::general("the system's random number generator failed", ""))?;
-    Ok(format!("{SECRET_PREFIX}{}", to_base64(&bytes)))
+    Ok(to_base64(&bytes))
 }
 
 fn list(tokens: &Tokens, output: Option<Format>) -> Result<(), Failure> {

@@ -40,6 +40,7 @@ impl ResolvedSettings {
             admin_token: self.admin_token.clone(),
             requests: settings.requests,
             connections: settings.serve,
+            insecure: settings.insecure,
         };
         if cfg!(feature = "rocksdb") {
             builder = builder.data_dir(&settings.data_dir);

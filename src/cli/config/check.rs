@@ -7,6 +7,7 @@ use tracing_subscriber::EnvFilter;
 use super::settings::Settings;
 use super::units::host_port;
 use crate::node::ConfigError;
+use crate::platform::security::TlsMode;
 use crate::server::http::RequestLimits;
 
 const MIN_TIMEOUT: Duration = Duration::from_millis(1);
@@ -56,9 +57,10 @@ pub(super) fn check(settings: &Settings) -> Result<(), ConfigError> {
     check_distinct_listeners(settings)
 }
 
-/// Validates the certificate and token files, and rejects a TLS mode that would have no effect.
+/// Validates the certificate and token files, and rejects a TLS mode that promises TLS without them.
 fn check_security(settings: &Settings) -> Result<(), ConfigError> {
-    if settings.origins.given("node.tls.mode").is_some() && !settings.options.tls.is_enabled() {
+    let tls = &settings.options.tls;
+    if settings.origins.given("node.tls.mode").is_some() && tls.mode != TlsMode::Allowed && !tls.is_enabled() {
         return Err(ConfigError::new("node.tls.mode", "needs node.tls.cert_file, key_file and ca_file"));
     }
     settings.options.load_security(&settings.config).map(drop)

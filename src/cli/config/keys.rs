@@ -87,6 +87,7 @@ pub(super) const KEYS: &[(&str, AppliesOn, Setter)] = &[
     }),
     ("node.access.tokens_file", Reload, |s, v| set(&mut s.options.access.tokens_file, v.path().map(Some))),
     ("node.access.allowed_origins", Reload, |s, v| set(&mut s.options.access.allowed_origins, v.list())),
+    ("node.access.allowed_hosts", Reload, |s, v| set(&mut s.options.access.allowed_hosts, v.list())),
     ("node.redis.databases", Restart, |s, v| set(&mut s.options.redis.databases, v.list())),
     ("node.redis.timeout", Restart, |s, v| set(&mut s.options.redis.timeout, v.duration())),
     ("node.redis.error_replies", Restart, |s, v| set(&mut s.options.redis.error_replies, v.boolean())),
@@ -126,6 +127,7 @@ pub(super) const KEYS: &[(&str, AppliesOn, Setter)] = &[
     ("node.membership.replaces", Restart, |s, v| set(&mut s.options.replaces_cluster, v.cluster_id().map(Some))),
     ("node.log.filter", Reload, |s, v| set(&mut s.log.filter, v.log_filter())),
     ("node.log.slow", Reload, |s, v| set(&mut s.config.node.slow, v.duration())),
+    ("node.log.keys", Reload, |s, v| set(&mut s.options.log_keys, v.boolean())),
     ("node.log.format", Restart, |s, v| {
         let words = [("auto", LogFormat::Auto), ("text", LogFormat::Text), ("json", LogFormat::Json)];
         set(&mut s.log.format, v.one_of(&words))

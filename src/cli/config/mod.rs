@@ -1,7 +1,7 @@
 //! Server configuration, with precedence defaults < file < environment < flags.
 //!
 //! Values are applied key by key, so all sources follow the same rules and an error can name a value's source.
-//! `Settings::resolve` then runs the checks that span settings, such as requiring a secret for non-loopback
+//! `Settings::resolve` then runs the checks that span settings, such as requiring credentials for non-loopback
 //! listeners, and completes the [`node::Config`](crate::node::Config).
 
 mod builder;
@@ -34,7 +34,6 @@ pub(crate) use settings::{LogFormat, LogSettings};
 pub(super) use show::{DOCUMENTED, EffectiveSetting, effective_settings, render_toml};
 use toml_keys::{flatten, key_line_numbers};
 pub use units::duration;
-pub(super) use units::is_loopback;
 use units::is_wildcard;
 pub(crate) use units::{host_port, size};
 use value::RawValue;
@@ -212,26 +211,9 @@ impl Settings {
             Ok((host, port)) => Ok((host.to_owned(), port)),
             Err(problem) => Err(self.invalid_setting(key, None, problem)),
         };
-        let outside = !self.insecure;
-        for (key, address) in self.listeners() {
-            let (host, _) = part(key, address)?;
-            if !outside || is_loopback(&host) {
-                continue;
-            }
-            if self.config.cluster.secrets.is_empty() {
-                let problem = format!(
-                    "{address} is not a loopback address, and without a cluster secret anyone who can reach it \
-                     has full access to the data; set cluster.secret_file, or use --insecure for testing"
-                );
-                return Err(self.invalid_setting(key, None, problem));
-            }
-            if key == "node.admin_listen" && admin_token.is_none() && self.options.access.tokens_file.is_none() {
-                let problem = format!(
-                    "{address} is not a loopback address, so the admin API needs a token; set \
-                     node.admin_token_file, or use --insecure for testing"
-                );
-                return Err(self.invalid_setting(key, None, problem));
-            }
+        self.listeners().try_for_each(|(key, address)| part(key, address).map(drop))?;
+        if !self.insecure {
+            self.exposure().check().map_err(|error| self.error_with_origin(&error))?;
         }
         let advertise = self.advertise.clone().unwrap_or_else(|| self.peer_listen.clone());
         let (host, peer_port) = part("node.advertise", &advertise)?;

@@ -78,6 +78,19 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Describes the listeners and their credentials. The secret file must have been read.
+    pub(in crate::cli) fn exposure(&self) -> crate::node::Exposure<'_> {
+        crate::node::Exposure {
+            client: Some(&self.client_listen),
+            redis: self.options.redis.listen.as_deref(),
+            admin: Some(&self.admin_listen),
+            peer: Some(&self.peer_listen),
+            has_secret: !self.config.cluster.secrets.is_empty(),
+            has_tokens: self.options.access.tokens_file.is_some(),
+            has_admin_token: self.admin_token_file.is_some(),
+        }
+    }
+
     /// Returns the key and address of each listener that is on.
     pub(in crate::cli) fn listeners(&self) -> impl Iterator<Item = (&'static str, &String)> {
         let always = [

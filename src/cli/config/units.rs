@@ -24,11 +24,6 @@ pub(crate) fn host_port(address: &str) -> Result<(&str, u16), String> {
     if bare.is_empty() || (bare.contains(':') && bare.len() == host.len()) { Err(to_error()) } else { Ok((bare, port)) }
 }
 
-/// Returns whether `host` is a loopback address. Names other than `localhost` count as external.
-pub(in crate::cli) fn is_loopback(host: &str) -> bool {
-    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-}
-
 /// Returns whether `host` is a wildcard address such as `0.0.0.0`, which cannot be advertised.
 pub(super) fn is_wildcard(host: &str) -> bool {
     host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
@@ -46,8 +41,6 @@ mod tests {
         for bad in ["7400", ":7400", "a:", "a:0", "a:65536", "::1:7400"] {
             assert!(host_port(bad).is_err(), "{bad:?}");
         }
-        assert!(is_loopback("127.9.9.9") && is_loopback("::1") && is_loopback("localhost"));
-        assert!(!is_loopback("0.0.0.0") && !is_loopback("10.0.0.1") && !is_loopback("example.net"));
         assert!(is_wildcard("0.0.0.0") && is_wildcard("::") && !is_wildcard("127.0.0.1"));
     }
 }

@@ -97,7 +97,7 @@ pub(crate) struct ServerArgs {
     /// The node's share of the data, relative to other nodes.
     #[arg(long)]
     pub(crate) weight: Option<u32>,
-    /// Allow listening on non-loopback addresses without a cluster secret.
+    /// Start without the secret and tokens that addresses beyond loopback need. For tests only.
     #[arg(long)]
     pub(crate) insecure: bool,
     /// Allow fault injection with `quorate fault`. Do not use in production.
@@ -306,7 +306,7 @@ pub(crate) struct WhereArgs {
 
 #[derive(Args, Debug, Clone)]
 pub(crate) struct AdminArgs {
-    /// A node's admin address. Default: one port above each endpoint.
+    /// A node's admin address. Default: one port above each endpoint, if that is the same node.
     #[arg(long = "admin", value_name = "URL", env = "QUORATE_ADMIN_ENDPOINTS", value_delimiter = ',')]
     pub(crate) admin: Vec<String>,
     /// The file with the admin token.

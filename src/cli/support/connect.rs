@@ -71,11 +71,22 @@ pub(crate) fn admin_client(args: &AdminArgs) -> Result<Client, Failure> {
         let text = "cannot derive the admin address from an endpoint that has a path or no port";
         return Err(Failure::usage(text, "give it with --admin or QUORATE_ADMIN_ENDPOINTS"));
     }
+    if args.admin.is_empty() && guess_could_leak(args) {
+        client.confirm_admin_endpoints();
+    }
     Ok(client)
 }
 
+/// Returns whether a wrong admin address would get a credential. With the cluster's own CA, TLS stops it first.
+fn guess_could_leak(args: &AdminArgs) -> bool {
+    let ConnectionArgs { credentials, endpoints, .. } = &args.connection;
+    let has_own_ca =
+        credentials.ca_file.is_some() && endpoints.iter().all(|url| credentials.url(url).starts_with("https:"));
+    (credentials.token_file.is_some() || args.admin_token_file.is_some()) && !has_own_ca
+}
+
 /// Returns the given admin addresses, or else those of the endpoints.
-pub(crate) fn admin_urls(args: &AdminArgs) -> Vec<String> {
+fn admin_urls(args: &AdminArgs) -> Vec<String> {
     if args.admin.is_empty() {
         args.connection.endpoints.iter().filter_map(|url| admin_url(&args.connection.credentials.url(url))).collect()
     } else {
@@ -111,7 +122,8 @@ pub(crate) async fn target_clients(args: &AdminArgs) -> Result<Vec<(String, Clie
 }
 
 /// Fetches the member list and returns an admin client for each member, sorted by name. A member's address is the
-/// `--admin` at which it responds, or else the one that the cluster reports. Each client refuses to act on another node.
+/// `--admin` at which it responds, the one that the cluster reports, or else the port after its client address. Each client
+/// refuses to act on another node.
 pub(crate) async fn member_clients(args: &AdminArgs) -> Result<Vec<(String, Client)>, Failure> {
     let fetched = admin_client(args)?.status_with_degraded().await;
     let WithDegraded { view: Status { cluster, members, .. }, admin_addresses, .. } =
@@ -127,8 +139,13 @@ pub(crate) async fn member_clients(args: &AdminArgs) -> Result<Vec<(String, Clie
     let mut clients = Vec::new();
     for member in &members {
         let reported = admin_addresses.get(&member.name).map(|address| credentials.discovered_url(given, address));
-        let url = identified.get(&member.name).cloned().or(reported);
-        let client = client_of(args, url)?;
+        let known = identified.get(&member.name).cloned().or(reported);
+        let is_guess = known.is_none();
+        let guess = || admin_url(&credentials.discovered_url(given, &member.addresses.client));
+        let client = client_of(args, known.or_else(guess))?;
+        if is_guess {
+            client.confirm_admin_endpoints();
+        }
         cluster.iter().for_each(|cluster| client.expect_member(cluster, &member.name));
         clients.push((member.name.clone(), client));
     }

@@ -71,6 +71,11 @@ pub struct GossipSnapshot {
 }
 
 impl GossipSnapshot {
+    /// Returns the release that a node last ran, if gossip has reported it.
+    pub(crate) fn release_of(&self, node: NodeId) -> Option<Release> {
+        Release::parse(self.of(node)?.software.as_deref()?)
+    }
+
     /// Returns a node's metadata, if any has been received.
     #[must_use]
     pub fn of(&self, node: NodeId) -> Option<&NodeMetadata> {
@@ -255,8 +260,8 @@ impl Gossiper {
     /// Returns the name of a member that last ran a release before the previous one. It can be down.
     pub(crate) fn too_old_member(&self) -> Option<String> {
         let (layout, gossip) = (self.inner.manager.newest()?, self.snapshot());
-        let release_of = |member: &Member| Release::parse(gossip.of(member.node)?.software.as_deref()?);
-        let is_too_old = |member: &&Member| release_of(member).is_some_and(|release| release < Release::PREVIOUS);
+        let is_too_old =
+            |member: &&Member| gossip.release_of(member.node).is_some_and(|release| release < Release::PREVIOUS);
         layout.members().iter().find(is_too_old).map(|member| member.name.clone())
     }
 

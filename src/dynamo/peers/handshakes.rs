@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
+use std::sync::atomic::AtomicBool;
 
 use tokio::sync::watch;
 
@@ -27,6 +28,8 @@ pub(crate) struct Handshakes {
     pub(crate) member_since: OnceLock<Wall>,
     /// Set once this node knows that its cluster has replaced another.
     pub(crate) older_cluster: OnceLock<OlderCluster>,
+    /// Whether a peer that cannot encrypt is refused.
+    pub(crate) refuses_clear_text: AtomicBool,
 }
 
 impl Handshakes {

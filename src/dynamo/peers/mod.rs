@@ -767,6 +767,10 @@ impl Handler for Peers {
         self.inner.handshakes.member_since.get().copied()
     }
 
+    fn refuses_clear_text(&self) -> bool {
+        self.inner.handshakes.refuses_clear_text.load(Ordering::Acquire)
+    }
+
     fn handle(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply> {
         match request.trace().filter(|trace| trace.is_sampled()) {
             Some(parent) => self.serve_sampled(from, request, parent),

@@ -893,7 +893,7 @@ async fn strand_rejected(replica: &Replica, id: ObjectId, hint: &Hint) -> Result
     let Some(kept) = &hint.kept else { return Ok(()) };
     let object = decode_object(kept.record.clone()).map_err(|_| local_store_error(ReplicaError::Damaged))?;
     if object.siblings().iter().flat_map(|sibling| sibling.payloads.iter()).all(|payload| payload.is_tombstone()) {
-        warn!(bucket = %id.bucket, key = ?id.key, "dropping a hinted delete from before this node's rollback");
+        warn!(bucket = %id.bucket, "dropping a hinted delete from before this node's rollback");
     }
     StrandedKeys(replica).keep_object(id, object).await.map_err(local_store_error)
 }

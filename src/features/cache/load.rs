@@ -145,7 +145,7 @@ impl Cache {
         let (record, error) = match loaded {
             Ok(record) => (Some(self.with_jitter(&target, record)), None),
             Err(LoadError { error, withdraws }) => {
-                debug!(bucket = %target.bucket.name, %error, "cannot load a key into the cache");
+                debug!(bucket = %target.bucket.name, error = error.code.as_str(), "cannot load a key into the cache");
                 self.metrics.cache.load_failures.inc();
                 (withdraws.then(CacheRecord::default), Some(error))
             }

@@ -82,7 +82,7 @@ impl Collections {
             }
             Ok::<_, Error>(())
         };
-        flushed.await.inspect_err(|error| debug!(%id, %error, "cannot flush a collection; a later write will")).is_ok()
+        flushed.await.inspect_err(|error| debug!(bucket = %id.bucket, error = error.code.as_str(), "cannot flush a collection; a later write will")).is_ok()
     }
 
     fn turn_of(&self, id: &ObjectId) -> Arc<tokio::sync::Mutex<()>> {

@@ -134,7 +134,7 @@ impl Collections {
             let entries = page.keys.iter().filter_map(|(_, found)| Register::to_read(found.object.as_ref()?).entry);
             for head in entries.filter_map(|entry| Head::decode(entry.value)).collect::<Vec<_>>() {
                 due = due.min(self.sweep_tree(bucket, &head).await.unwrap_or_else(|error| {
-                    debug!(%bucket, %error, "cannot sweep a collection's pages; will retry");
+                    debug!(%bucket, error = error.code.as_str(), "cannot sweep a collection's pages; will retry");
                     NEXT_TURN
                 }));
             }

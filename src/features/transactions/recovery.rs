@@ -101,7 +101,9 @@ impl Recovery {
             match &settled {
                 Ok(true) => self.0.proposer.seen_locks().forget(&id, unchanged_since),
                 Ok(false) => {}
-                Err(error) => debug!(%id, %error, "cannot settle a lock; will retry"),
+                Err(error) => {
+                    debug!(bucket = %id.bucket, error = error.code.as_str(), "cannot settle a lock; will retry")
+                }
             }
             settled.unwrap_or(false)
         };

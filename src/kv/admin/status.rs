@@ -107,6 +107,9 @@ pub struct Owners {
     /// Hex actor ID the responding node uses for writes to this partition. It is the first half of each dot it issues.
     #[serde(default)]
     pub actor: String,
+    /// The name under which the nodes' logs show this key. It changes with the cluster secret.
+    #[serde(default)]
+    pub key_id: String,
 }
 
 /// An owner of a partition.

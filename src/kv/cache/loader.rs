@@ -178,7 +178,7 @@ impl Miss<'_> {
         loop {
             cache.lease_env().clock.sleep(LEASE_TIME / 3).await;
             if let Err(error) = cache.update_lease(self.lookup.id.clone(), lease, LeaseUpdate::Renew).await {
-                debug!(%error, "cannot renew a cache lease");
+                debug!(error = error.code.as_str(), "cannot renew a cache lease");
             }
         }
     }

@@ -287,8 +287,9 @@ impl Holder {
             }
             match self.renew(remaining).await {
                 Ok(()) => failures = 0,
-                Err(error) => {
-                    tracing::debug!(key = self.lock.key, %error, "cannot renew a lock");
+                Err(_) => {
+                    // The error's message names the key.
+                    tracing::debug!("cannot renew a lock");
                     self.lock.back_off(&mut failures).await;
                 }
             }

@@ -16,6 +16,7 @@ use crate::platform::env::Env;
 use crate::platform::metrics::{Metrics, RequestTotals, StoreMetrics};
 use crate::platform::request::Client;
 use crate::platform::transport::Hello;
+use crate::protocol::causality::TokenKeys;
 use crate::protocol::pacing::LogLimiter;
 use crate::protocol::quorum::{ReplicaDescription, Role};
 use crate::protocol::ring::Layout;
@@ -45,6 +46,10 @@ pub(crate) struct Meter {
     pub(super) me: Arc<Hello>,
     pub(super) slow_threshold: Box<dyn Fn() -> Duration + Send + Sync>,
     pub(super) slow_log: LogLimiter,
+    /// The keys with which the log derives key IDs, once the node is in a cluster.
+    pub(crate) token_keys: Arc<Mutex<Option<Arc<TokenKeys>>>>,
+    /// Whether the log shows keys in plain text (`node.log.keys`).
+    pub(crate) logs_keys: AtomicBool,
     table: ArcSwap<Table>,
     /// The counters of the buckets that the table has no room for.
     others: Counters,
@@ -74,6 +79,8 @@ impl Meter {
             me,
             slow_threshold: Box::new(slow_threshold),
             slow_log: LogLimiter::default(),
+            token_keys: Arc::default(),
+            logs_keys: AtomicBool::new(false),
             table: ArcSwap::default(),
             others: Counters::default(),
             has_limits: AtomicBool::new(false),

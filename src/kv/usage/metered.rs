@@ -3,8 +3,12 @@
 //! A request that exceeds `node.log.slow` is logged with its client, outcome and steps. If the client disconnected, the
 //! outcome is `unknown` and there is no `problem` field. Logging is limited to one line per second with bursts of ten.
 //! The number of suppressed lines is reported in the next line, or separately after a quiet period.
+//!
+//! A key can be a secret, such as a session's token. Unless `node.log.keys` is set, a line has only the key's ID, and only
+//! the kind of a failure, whose message may name the key.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tracing::{Instrument, Span, warn};
 
@@ -175,11 +179,17 @@ impl<'a> Metered<'a> {
         meter.metrics.quorum.slow.inc();
         let Some(left_out) = meter.slow_log.try_log(now) else { return };
         let key = if let Target::Group(group) = &request.target { Some(group) } else { request.target.keys().first() };
+        let logs_keys = meter.logs_keys.load(Ordering::Relaxed);
+        let key_id =
+            key.zip(meter.token_keys.lock().clone()).map(|(key, keys)| keys.key_id(request.bucket.as_str(), key));
+        let problem =
+            ended.problem.and_then(|it| if logs_keys { Some(it.to_string()) } else { ended.error.map(str::to_owned) });
         warn!(
             target: SLOW_LOG,
             verb = request.verb,
             bucket = request.bucket.as_str(),
-            key = key.map(|key| truncate_key(key)),
+            key_id,
+            key = key.filter(|_| logs_keys).map(|key| truncate_key(key)),
             level = request.level.map(display),
             outcome = ended.outcome.as_str(),
             took_ms = millis(took),
@@ -187,7 +197,7 @@ impl<'a> Metered<'a> {
             remote = client.address.map(display),
             trace = request.trace.map(|trace| display(trace.id)),
             request = request.trace.and_then(|trace| trace.request).map(|request| request.text()),
-            problem = ended.problem.map(ToString::to_string),
+            problem,
             explain = serde_json::to_string(&self.report()).ok(),
             left_out,
             "slow request"

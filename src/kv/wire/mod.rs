@@ -64,6 +64,8 @@ pub const SIBLINGS: &str = "quorate-siblings";
 pub const REPLAYED: &str = "quorate-replayed";
 /// `Quorate-Request-Id`: names the request in logs.
 pub(crate) const REQUEST_ID: &str = "quorate-request-id";
+/// On the client port's `/`: the next port is not this node's admin port.
+pub(crate) const ADMIN_ELSEWHERE: &str = "quorate-admin-elsewhere";
 /// `traceparent`: W3C Trace Context.
 pub(crate) const TRACEPARENT: &str = "traceparent";
 /// `tracestate`: the vendors' part of W3C Trace Context.

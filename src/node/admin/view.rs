@@ -27,7 +27,8 @@ use crate::protocol::types::{ObjectId, StoreId};
 
 impl NodeView for Node {
     fn owners(&self, id: &ObjectId) -> Result<Owners, Error> {
-        self.services().state.inspector.owners(id)
+        let state = &self.services().state;
+        state.inspector.owners(id, state.token_keys().as_deref())
     }
 
     fn status(&self) -> Status {

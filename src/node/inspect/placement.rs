@@ -3,12 +3,13 @@
 use super::inspector::Inspector;
 use crate::kv::Error;
 use crate::kv::admin::{OlderRing, OwnerView, Owners, PartitionView, RingView};
+use crate::protocol::causality::TokenKeys;
 use crate::protocol::ring::{Layout, Member};
 use crate::protocol::types::ObjectId;
 
 impl Inspector {
     /// Returns the owners and fallbacks of an object.
-    pub(crate) fn owners(&self, id: &ObjectId) -> Result<Owners, Error> {
+    pub(crate) fn owners(&self, id: &ObjectId, keys: Option<&TokenKeys>) -> Result<Owners, Error> {
         let snapshot = self.layout_manager.snapshot().ok_or_else(Error::not_in_cluster)?;
         let layout = snapshot.newest();
         let settings = layout.settings(&id.bucket);
@@ -38,6 +39,7 @@ impl Inspector {
                 .map(view)
                 .collect(),
             actor: self.replica.identity().actor_id(partition).to_string(),
+            key_id: keys.map(|keys| keys.key_id(id.bucket.as_str(), id.key.as_bytes())).unwrap_or_default(),
         })
     }
 

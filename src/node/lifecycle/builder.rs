@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::exposure::Exposure;
 use super::fleet;
 use super::membership_file::MEMBERSHIP_FILE;
 use super::rejoin::{self, Host};
@@ -200,7 +201,7 @@ impl Builder {
         self
     }
 
-    /// Sets the secret that authenticates peers: at least 16 bytes, and the same on every node.
+    /// Sets the secret that authenticates peers and encrypts their traffic: at least 16 bytes, and the same on every node.
     #[must_use]
     pub fn secret(mut self, secret: impl Into<Vec<u8>>) -> Self {
         self.config.cluster.secrets = vec![secret.into()];
@@ -215,7 +216,8 @@ impl Builder {
         self
     }
 
-    /// Serves the client HTTP API at `host:port`. With port 0, [`Node::client_addr`] returns the chosen port.
+    /// Serves the client HTTP API at `host:port`. With port 0, [`Node::client_addr`] returns the chosen port. Any address but
+    /// loopback needs [`Builder::tokens_file`].
     #[cfg(feature = "http")]
     #[must_use]
     pub fn client_listen(mut self, address: impl Into<String>) -> Self {
@@ -231,7 +233,8 @@ impl Builder {
         self
     }
 
-    /// Serves the Redis protocol at `host:port`. With port 0, [`Node::redis_addr`] returns the chosen port.
+    /// Serves the Redis protocol at `host:port`. With port 0, [`Node::redis_addr`] returns the chosen port. Any address but
+    /// loopback needs [`Builder::tokens_file`].
     #[cfg(feature = "redis")]
     #[must_use]
     pub fn redis_listen(mut self, address: impl Into<String>) -> Self {
@@ -272,7 +275,8 @@ impl Builder {
         self
     }
 
-    /// Requires a token from this file, which `quorate token` maintains, on the client, Redis and admin listeners.
+    /// Requires a token from this file, which `quorate token` maintains, on the client, Redis and admin listeners. Tokens
+    /// need a [`Builder::secret`].
     #[must_use]
     pub fn tokens_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.options.access.tokens_file = Some(path.into());
@@ -302,8 +306,8 @@ impl Builder {
         self
     }
 
-    /// Allows listening on a non-loopback address without a cluster secret or admin token. Anyone who can reach the
-    /// port then has full access to the data.
+    /// Lets the node start without the secret or tokens that its listeners need, and answer under any host name. Anyone who
+    /// reaches an unprotected port has full access to the data. A secret, tokens and TLS still apply if they are set.
     #[must_use]
     pub fn insecure(mut self, insecure: bool) -> Self {
         self.insecure = insecure;
@@ -350,6 +354,9 @@ impl Builder {
             self.prepare_fleet()?;
         }
         self.config.check()?;
+        if !self.insecure {
+            self.exposure().check()?;
+        }
 
         #[cfg(feature = "http")]
         let listeners = self.bind_listeners().await?;
@@ -387,30 +394,36 @@ impl Builder {
         Ok(())
     }
 
-    /// Binds the client and admin listeners, rejecting an unprotected one that other machines could reach.
+    fn peer_listen_address(&self) -> &str {
+        self.peer_listen.as_ref().unwrap_or(&self.config.node.peer_address)
+    }
+
+    fn exposure(&self) -> Exposure<'_> {
+        #[allow(clippy::needless_update, reason = "some builds have no HTTP or Redis listener")]
+        Exposure {
+            #[cfg(feature = "http")]
+            client: self.http.client.as_deref(),
+            #[cfg(feature = "redis")]
+            redis: self.options.redis.listen.as_deref(),
+            #[cfg(feature = "http")]
+            admin: self.http.admin.as_deref(),
+            peer: self.transport.is_none().then(|| self.peer_listen_address()),
+            has_secret: !self.config.cluster.secrets.is_empty(),
+            has_tokens: self.options.access.tokens_file.is_some(),
+            #[cfg(feature = "http")]
+            has_admin_token: self.http.admin_token.is_some(),
+            ..Exposure::default()
+        }
+    }
+
+    /// Binds the client, admin and Redis listeners.
     #[cfg(feature = "http")]
     async fn bind_listeners(&mut self) -> Result<super::listeners::BoundListeners, StartError> {
-        let http = std::mem::take(&mut self.http);
+        let http = super::listeners::ListenerConfig { insecure: self.insecure, ..std::mem::take(&mut self.http) };
         #[cfg(feature = "redis")]
         let redis = self.options.redis.listen.clone();
         #[cfg(not(feature = "redis"))]
-        let redis = None;
-
-        for (address, is_set, setting) in [
-            (&redis, !self.config.cluster.secrets.is_empty(), "cluster.secret_file"),
-            (&http.client, !self.config.cluster.secrets.is_empty(), "cluster.secret_file"),
-            (
-                &http.admin,
-                http.admin_token.is_some() || self.options.access.tokens_file.is_some(),
-                "node.admin_token_file",
-            ),
-        ] {
-            if let Some(address) = address.as_ref().filter(|address| !is_set && !self.insecure && !is_loopback(address))
-            {
-                let problem = format!("is required to serve requests at {address}, which is not a loopback address");
-                return Err(ConfigError::new(setting, problem).into());
-            }
-        }
+        let redis: Option<String> = None;
 
         let listeners = http.bind(redis.as_deref()).await?;
         if !self.fixed_client_address
@@ -426,6 +439,7 @@ impl Builder {
     }
 
     async fn start_node(mut self) -> Result<Node, StartError> {
+        let address = self.peer_listen_address().to_owned();
         self.options.check()?;
         self.options.read_origin_headers()?;
         let security = Arc::new(Security::new(self.options.load_security(&self.config)?));
@@ -470,14 +484,6 @@ impl Builder {
         let transport = match self.transport {
             Some(transport) => transport,
             None => {
-                let address = self.peer_listen.unwrap_or_else(|| self.config.node.peer_address.clone());
-                if !self.insecure && self.config.cluster.secrets.is_empty() && !is_loopback(&address) {
-                    let problem = format!(
-                        "is required to listen for peers at {address}; without it, anyone who can reach that \
-                         address has full access to the data"
-                    );
-                    return Err(StartError::Config(ConfigError::new("cluster.secret_file", problem)));
-                }
                 let secrets: Vec<&[u8]> = self.config.cluster.secrets.iter().map(|secret| &secret[..]).collect();
                 let tcp = TcpConfig {
                     listen: Some(address.clone()),
@@ -538,12 +544,6 @@ impl Stores {
             None => store,
         }
     }
-}
-
-/// Returns whether the `host:port` address is a loopback address.
-fn is_loopback(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-    host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
 }
 
 #[cfg(feature = "rocksdb")]

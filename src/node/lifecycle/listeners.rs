@@ -13,6 +13,7 @@ use crate::node::admin::backups::BackupRequests;
 use crate::node::admin::view::report_of;
 use crate::node::{Node, NodeServices, StartError};
 use crate::protocol::types::Setting;
+use crate::protocol::types::address::host_of;
 use crate::protocol::types::sync::Mutex;
 use crate::server::http::{
     AdminToken, Api, ListenAddresses, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve,
@@ -36,6 +37,8 @@ pub(crate) struct ListenerConfig {
     pub(crate) admin_token: Option<AdminToken>,
     pub(crate) requests: RequestLimits,
     pub(crate) connections: ServeLimits,
+    /// Whether the listeners answer under any host name even without tokens.
+    pub(crate) insecure: bool,
 }
 
 impl ListenerConfig {
@@ -115,9 +118,11 @@ impl BoundListeners {
             spare: Mutex::new(spare),
         });
 
-        if let Some(admin) = listeners.admin_addr {
-            let advertised = &node.config().node.client_address;
-            state.gossiper.advertise_admin_address(admin_address(advertised, listeners.client_addr, admin));
+        let advertised = &node.config().node.client_address;
+        if let Some(address) =
+            listeners.admin_addr.and_then(|admin| admin_address(advertised, listeners.client_addr, admin))
+        {
+            state.gossiper.advertise_admin_address(address);
         }
 
         let kv = Arc::new(node.clone());
@@ -129,7 +134,18 @@ impl BoundListeners {
 
         let clients = Connections::new();
         let mut client_routes = client_router(Arc::clone(&api));
+        let has_admin_token = self.config.admin_token.is_some();
         let mut admin_routes = admin_router(Arc::clone(&api), self.config.admin_token);
+        if !self.config.insecure {
+            let own = &node.config().node;
+            let addresses = [&own.peer_address, &own.client_address].into_iter();
+            let addresses = addresses.chain(&self.config.client).chain(&self.config.admin);
+            let names: Arc<[String]> = addresses.map(|address| host_of(address).to_owned()).collect();
+            if !has_admin_token {
+                admin_routes.restrict_hosts(Arc::clone(&names));
+            }
+            client_routes.restrict_hosts(names);
+        }
         if let (Some(client), Some(admin)) = (listeners.client_addr, listeners.admin_addr) {
             admin_routes.connect_console(&mut client_routes, ListenAddresses { client, admin });
         }
@@ -212,18 +228,17 @@ fn admin_limits(limits: ServeLimits) -> ServeLimits {
     ServeLimits { max_connections: MAX_ADMIN_CONNECTIONS, head_time, ..limits }
 }
 
-/// Returns the address under which others reach the admin listener. A container's ports may be published under other
-/// numbers, so the port moves as far as that of the `advertised` client address has.
-fn admin_address(advertised: &str, client: Option<SocketAddr>, admin: SocketAddr) -> String {
-    let Some((host, port)) = advertised.rsplit_once(':') else { return admin.to_string() };
+/// Returns the address under which others reach the admin listener. That is unknown if the `advertised` client address has
+/// another port than the listener, as when a container's ports are published under other numbers.
+fn admin_address(advertised: &str, client: Option<SocketAddr>, admin: SocketAddr) -> Option<String> {
+    let (host, port) = advertised.rsplit_once(':')?;
     let ip = admin.ip();
     // Another machine must not be sent to its own loopback.
     let has_own_host = |client: SocketAddr| ip != client.ip() && (!ip.is_loopback() || client.ip().is_loopback());
     if !ip.is_unspecified() && client.is_some_and(has_own_host) {
-        return admin.to_string();
+        return Some(admin.to_string());
     }
-    let moved = client.zip(port.parse::<u16>().ok()).map_or(0, |(client, port)| port.wrapping_sub(client.port()));
-    format!("{host}:{}", admin.port().wrapping_add(moved))
+    client.is_none_or(|client| port.parse() == Ok(client.port())).then(|| format!("{host}:{}", admin.port()))
 }
 
 /// Replaces the limits of new requests and connections.

@@ -3,8 +3,10 @@
 #[cfg(feature = "redis")]
 mod availability;
 pub(super) mod builder;
+mod clear_text;
 pub(super) mod config;
 pub(super) mod drain;
+pub(super) mod exposure;
 mod fleet;
 mod guest;
 mod housekeeping;

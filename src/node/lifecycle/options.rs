@@ -23,8 +23,10 @@ pub struct NodeOptions {
     pub fleet: FleetOptions,
     /// TLS for the listeners and peer connections.
     pub tls: TlsOptions,
-    /// Tokens and browser origins for the listeners.
+    /// Tokens, host names and browser origins for the listeners.
     pub access: AccessOptions,
+    /// Whether the lines for slow requests show keys, and the error messages that name them, in plain text (`node.log.keys`).
+    pub log_keys: bool,
     /// Share of weak reads to check for staleness (`node.staleness.sample`).
     pub staleness_sample: SampleRate,
     /// Write buffers, background threads and open files of the storage engine.

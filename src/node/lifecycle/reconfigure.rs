@@ -1,6 +1,7 @@
 //! Runtime reload of limits, rate limits and secrets. Other settings require a restart.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tracing::info;
 
@@ -115,6 +116,7 @@ impl Reloader {
 
     /// Replaces the options. The caller has validated them and has changed only reloadable ones.
     pub(crate) fn set_options(&self, options: &NodeOptions) {
+        self.node.usage.meter.logs_keys.store(options.log_keys, Ordering::Relaxed);
         let previous = self.node.options.swap(Arc::new(options.clone()));
         if previous.cache.origin_headers != options.cache.origin_headers {
             info!("the request headers for origins have changed");

@@ -1,6 +1,6 @@
 //! Assembles a node, and brings it into its cluster.
 
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
@@ -12,7 +12,7 @@ use super::reconfigure::Reloader;
 use super::rejoin::Host;
 use super::relocation::announce_address;
 use super::workers::{Workers, configure_workers};
-use super::{guest, membership_file};
+use super::{clear_text, guest, membership_file};
 use crate::dynamo::cluster::{
     BootstrapOptions, BucketSettingsManager, ClusterService, Fleet, FleetMemory, Gossiper, JoinState, LayoutManager,
     NodeContext, Precautions, stored_chain,
@@ -116,6 +116,9 @@ pub(crate) fn start(parts: NodeParts) -> Result<Node, StartError> {
     state.env.tasks.spawn(join_and_serve(Arc::clone(&services)));
     state.env.tasks.spawn(housekeeping::run(Arc::clone(&services)));
     state.env.tasks.spawn(housekeeping::monitor_disk(Arc::clone(&state)));
+    if state.transport.encrypts() {
+        state.env.tasks.spawn(clear_text::maintain(Arc::clone(&state)));
+    }
     membership_file::start(&state);
     Ok(Node { inner: CurrentServices::Fixed(services) })
 }
@@ -150,6 +153,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     let hello = hello(&config, is_fleet, &identity);
     let drift = cluster.max_clock_drift;
     let peers = Peers::new(&env, Arc::clone(&transport), replica.clone(), hello, Arc::clone(&metrics), drift)?;
+    clear_text::restore(&replica, &peers, &node_options)?;
     let layout_manager = LayoutManager::new(&env, replica.clone(), peers.clone(), Arc::clone(&metrics));
     let limits = CoordinatorLimits {
         operations: node.max_operations,
@@ -222,6 +226,8 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     let inspector = Inspector::new(&context, &gossiper, &cache);
     let timing = coordinator.clone();
     let meter = Meter::new(&env, &metrics, peers.hello(), move || timing.slow_threshold());
+    meter.logs_keys.store(node_options.log_keys, Ordering::Relaxed);
+    let keys = Arc::clone(&meter.token_keys);
     let usage = Usage::start(&context, &buckets, &cache, meter);
 
     peers.open(Services { cluster: Arc::new(cluster_service.clone()), gossip, data });
@@ -249,7 +255,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
         workers: OnceLock::new(),
         worker_registry,
         transport,
-        keys: Mutex::new(None),
+        keys,
         draining: AtomicBool::new(false),
         is_leaving,
         fleet,

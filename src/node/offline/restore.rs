@@ -16,7 +16,7 @@ use crate::dynamo::cluster::{self, RestoreStoreError};
 use crate::node::lifecycle::builder::open_storage;
 use crate::node::lifecycle::membership_file::MEMBERSHIP_FILE;
 use crate::platform::storage::StorageError;
-use crate::platform::storage::directories::{NOTE, STORE, restore_copy, verify};
+use crate::platform::storage::directories::{NOTE, STORE, make_private, restore_copy, verify};
 use crate::protocol::ring::restored::{AddressOverrides, restored};
 use crate::protocol::ring::{ChainError, Layout, Member};
 use crate::protocol::snapshot::{Manifest, ManifestError};
@@ -133,6 +133,7 @@ fn ensure_empty(data_dir: &Path) -> Result<(), RestoreError> {
 pub(crate) fn begin_download(data_dir: &Path) -> Result<PathBuf, RestoreError> {
     ensure_empty(data_dir)?;
     with_path(data_dir, fs::create_dir_all(data_dir.join(STAGING_DIR)))?;
+    make_private(data_dir, None);
     Ok(data_dir.join("snapshots/.part-download"))
 }
 
@@ -189,6 +190,7 @@ pub fn restore(options: &RestoreOptions) -> Result<RestoredNode, RestoreError> {
         with_path(&part, fs::remove_dir_all(&part))?;
     }
     restore_copy(from, &part.join(STORE))?;
+    make_private(data_dir, None);
     let member = {
         let storage = open_storage(
             &part,

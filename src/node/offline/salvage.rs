@@ -10,7 +10,9 @@ use crate::dynamo::cluster::stored_chain;
 use crate::dynamo::replica::copied_from;
 use crate::dynamo::replica::salvage::{SalvageCounts, salvage as copy_readable};
 use crate::node::lifecycle::builder::{open_damaged_storage, open_storage};
-use crate::platform::storage::directories::{SALVAGED, STORE, finish_salvage, remove_if_present, sync, with_path};
+use crate::platform::storage::directories::{
+    DAMAGED_PREFIX, SALVAGED, STORE, finish_salvage, make_private, remove_if_present, sync, with_path,
+};
 use crate::platform::storage::{Maintenance, Storage, StorageError};
 use crate::protocol::ring::Layout;
 
@@ -50,6 +52,7 @@ pub(crate) fn salvage(data_dir: &Path) -> Result<Option<Salvaged>, SalvageError>
         return Ok(None);
     }
     check_owner(&data_dir.join(STORE))?;
+    make_private(data_dir, None);
     let (source, refusal) = open_damaged_storage(data_dir)?;
     let layout = stored_layout(&*source).ok_or(SalvageError::NoIdentity)?;
 
@@ -111,7 +114,7 @@ fn build_copy(
 /// Swaps the finished copy in and returns the new path of the original. After a crash between the two renames, the
 /// next salvage or start performs the second.
 fn install(data_dir: &Path) -> Result<PathBuf, StorageError> {
-    let numbered = |number: u32| data_dir.join(format!("{STORE}.damaged-{number}"));
+    let numbered = |number: u32| data_dir.join(format!("{DAMAGED_PREFIX}{number}"));
     let taken = (1..u32::MAX).take_while(|number| numbered(*number).exists()).last();
     let store = data_dir.join(STORE);
     let original = numbered(taken.unwrap_or(0) + 1);

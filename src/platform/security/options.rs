@@ -9,7 +9,8 @@ use std::path::PathBuf;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub enum TlsMode {
-    /// Accepts TLS and clear text, and connects to peers in clear text.
+    /// Accepts TLS and clear text, and connects to peers without TLS. Even without a certificate, it admits the peers of
+    /// release 0.8.0, which do not encrypt.
     Allowed,
     /// Accepts TLS and clear text, and connects to peers with TLS.
     Preferred,
@@ -56,6 +57,8 @@ pub struct AccessOptions {
     pub tokens_file: Option<PathBuf>,
     /// Web origins, such as `https://app.example.com`, whose pages may use the client API.
     pub allowed_origins: Vec<String>,
+    /// Host names under which a node without tokens answers, besides `localhost` and those in its addresses.
+    pub allowed_hosts: Vec<String>,
 }
 
 impl AccessOptions {
@@ -66,6 +69,19 @@ impl AccessOptions {
             InvalidSetting::new("node.access.allowed_origins", problem)
         };
         self.allowed_origins.iter().map(|text| normalize_origin(text).ok_or_else(|| invalid(text))).collect()
+    }
+
+    /// Returns the allowed host names.
+    pub(super) fn hosts(&self) -> Result<Vec<String>, InvalidSetting> {
+        let parse = |text: &String| {
+            let name = text.trim().trim_end_matches('.');
+            if !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)) {
+                return Ok(name.to_owned());
+            }
+            let problem = format!("must be names such as db.example.com, without a scheme, port or *, got {text:?}");
+            Err(InvalidSetting::new("node.access.allowed_hosts", problem))
+        };
+        self.allowed_hosts.iter().map(parse).collect()
     }
 }
 

@@ -31,6 +31,7 @@ pub(crate) struct Policy {
     pub(crate) tls_mode: Option<TlsMode>,
     pub(crate) tokens: Option<Tokens>,
     pub(crate) origins: Vec<String>,
+    pub(crate) hosts: Vec<String>,
     /// The [`Mono`] time at which the expiring tokens are logged next.
     next_expiry_warning: AtomicU64,
 }
@@ -53,6 +54,7 @@ impl Policy {
             tls_mode: tls.is_enabled().then_some(tls.mode),
             tokens: tokens.map_err(|error| InvalidSetting::new(TOKENS_FILE, error))?,
             origins: access.origins()?,
+            hosts: access.hosts()?,
             next_expiry_warning: AtomicU64::default(),
         })
     }
@@ -65,6 +67,7 @@ impl Policy {
             tls_mode: self.tls_mode,
             tokens: Some(Tokens::load(access.tokens_file.as_deref()?).ok()?),
             origins: self.origins.clone(),
+            hosts: self.hosts.clone(),
             next_expiry_warning: AtomicU64::default(),
         })
     }

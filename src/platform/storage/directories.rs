@@ -13,17 +13,20 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, Write as _};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::{CopyFile, CopySize, StorageError, file_steps};
+use super::{CopyFile, CopySize, StorageError, file_steps, privacy};
 
 /// Subdirectory that contains the store's files.
 pub const STORE: &str = "store";
 /// Subdirectory with a complete salvaged store that has not yet replaced [`STORE`].
 pub(crate) const SALVAGED: &str = "store.salvaged";
+/// Name prefix of the subdirectories with the stores that salvages have replaced.
+pub(crate) const DAMAGED_PREFIX: &str = "store.damaged-";
 /// Name of a copy's checksum file.
 pub(crate) const SUMS: &str = "SUMS";
 /// Name of a copy's manifest file.
@@ -77,6 +80,20 @@ pub(crate) fn finish_salvage(data_dir: &Path) -> Result<bool, StorageError> {
     sync(data_dir).map(|()| true)
 }
 
+/// Keeps other users out of a data directory and its copies, whichever release has created them.
+pub(crate) fn make_private(data_dir: &Path, copies: Option<&Path>) {
+    let starts_with =
+        |path: &Path, prefix: &str| path.file_name().is_some_and(|name| name.as_bytes().starts_with(prefix.as_bytes()));
+    let is_copy = |path: &Path| starts_with(path, PARTIAL_PREFIX) || path.join(NOTE).exists();
+    copies.into_iter().for_each(|copies| privacy::restrict_own(copies, is_copy));
+
+    let names = [STORE, SALVAGED, "snapshots", "membership", "restoring"];
+    privacy::restrict_own(data_dir, |path| {
+        names.iter().any(|name| path.ends_with(name))
+            || [DAMAGED_PREFIX, STAGED_PREFIX].iter().any(|prefix| starts_with(path, prefix))
+    });
+}
+
 impl Directories {
     /// Manages copies under `root`, which is created with the first copy.
     #[must_use]
@@ -125,19 +142,21 @@ impl Directories {
         name: &str,
         fill: impl FnOnce(&Path) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
-        with_path(&self.root, fs::create_dir_all(&self.root))?;
+        with_path(&self.root, privacy::create(&self.root))?;
         let path = self.partial_path(name);
         let whole = self.root.join(name);
         if whole.exists() {
             return Err(StorageError::Io(format!("{} already exists", whole.display())));
         }
         with_path(&path, fs::create_dir(&path))?;
+        privacy::restrict(&path);
         let staged = self.staged_path(name);
         let rename = || match fs::rename(&staged, path.join(STORE)) {
             Err(error) if error.kind() == io::ErrorKind::CrossesDevices => Ok(()),
             renamed => with_path(&path, renamed),
         };
-        let filled = remove_if_present(&staged).and_then(|()| fill(&staged)).and_then(|()| rename());
+        let filled = remove_if_present(&staged).and_then(|()| fill(&staged));
+        let filled = filled.inspect(|()| privacy::restrict(&staged)).and_then(|()| rename());
         let made = filled.and_then(|()| sync(&path)).and_then(|()| sync(&self.root));
         if made.is_err() && remove_if_present(&staged).is_ok() {
             // Best effort: any remains have no manifest and count as incomplete.
@@ -351,7 +370,7 @@ pub(crate) fn verify_file(copy: &Path, name: &str, sum: &str) -> Result<u64, Sto
 /// # Errors
 /// Any disk error. Files already restored are left in place.
 pub fn restore_copy(copy: &Path, to: &Path) -> Result<(), StorageError> {
-    with_path(to, fs::create_dir_all(to))?;
+    with_path(to, privacy::create(to))?;
     for (name, _) in listed_files(copy)? {
         let from = copy.join(STORE).join(&name);
         let target = to.join(name);

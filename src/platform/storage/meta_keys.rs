@@ -69,6 +69,8 @@ keys! {
     FORMER_HOLDERS = b"layout/former-holders";
     /// The addresses of members that have moved.
     ADDRESSES = b"layout/address/";
+    /// The boot ID of the last process that knew that all members can encrypt. Release 0.8.0 does not update it.
+    ENCRYPTION_RUN = b"layout/encryption";
     /// The last known run of each peer.
     OBSERVED_STORES = b"seen/";
 

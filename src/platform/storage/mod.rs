@@ -23,6 +23,8 @@ pub(crate) mod flush_delay;
 mod maintenance;
 pub mod memory;
 pub(crate) mod meta_keys;
+#[cfg(any(feature = "rocksdb", feature = "cli"))]
+pub(crate) mod privacy;
 pub mod records;
 #[cfg(feature = "rocksdb")]
 pub mod rocks;

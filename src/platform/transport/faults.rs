@@ -277,6 +277,10 @@ impl Transport for FaultyTransport {
         self.shared.inner.set_secrets(secrets);
     }
 
+    fn encrypts(&self) -> bool {
+        self.shared.inner.encrypts()
+    }
+
     fn stats(&self) -> Stats {
         self.shared.inner.stats()
     }
@@ -307,6 +311,10 @@ impl Handler for Inbound {
 
     fn member_since(&self) -> Option<Wall> {
         self.handler.member_since()
+    }
+
+    fn refuses_clear_text(&self) -> bool {
+        self.handler.refuses_clear_text()
     }
 
     fn handle(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply> {

@@ -12,8 +12,10 @@
 //!
 //! A proof is a BLAKE3 hash, keyed from the secret, of the prover's role and the exact bytes of both hellos. The secret
 //! is never sent and a hello cannot be altered in transit. The nonces prevent replay, and the role prevents reflection.
-//! The dialler proves first, so merely connecting yields nothing for offline guessing. The handshake authenticates
-//! connection setup and encrypts nothing; only TLS protects against an on-path attacker.
+//! The dialler proves first, so merely connecting yields nothing for offline guessing.
+//!
+//! If the dialler's hello asks for encryption and the listener's protocol has it, the two proofs are instead the messages of
+//! a [`noise`] handshake over the same bytes. Removing the request from a hello therefore fails the handshake.
 //!
 //! Cluster IDs are compared after the proof. A cluster that was bootstrapped by mistake stops when a
 //! [`ForeignNode`] calls it, and an unauthenticated caller must not be able to trigger that.
@@ -32,6 +34,7 @@ use prost::Message;
 use thiserror::Error;
 
 use super::frame::{FrameKind, UNAUTHENTICATED_CAP};
+use super::noise::{self, Cipher};
 use super::{ForeignNode, Handler, Hello, Rejection, RejectionCause};
 use crate::protocol::ring::Release;
 use crate::protocol::types::secret::{FORMS, accepted_forms};
@@ -79,6 +82,15 @@ pub(super) fn too_old_message(old: &str) -> String {
     format!(
         "{old} runs a release before {previous}, and cannot work beside {current}, because {TOO_OLD}. Either upgrade \
          every node to {previous} first, or stop all nodes and then start them all with {current}"
+    )
+}
+
+/// Explains why `old`, a node that cannot encrypt, is refused. Both nodes log it.
+pub(super) fn clear_text_message(old: &str) -> String {
+    format!(
+        "{old:?} runs release {}, which cannot encrypt without TLS, and {CLEAR_TEXT_REFUSED}. Upgrade that node or, to \
+         downgrade the cluster, set node.tls.mode = \"allowed\" on the others",
+        Release::PREVIOUS
     )
 }
 
@@ -180,6 +192,9 @@ pub enum HandshakeError {
     /// The peer's proof matches none of this node's secrets.
     #[error("wrong cluster secret")]
     WrongSecret,
+    /// This node cannot set up encryption, as when it gets no random numbers.
+    #[error(transparent)]
+    Noise(#[from] noise::SetupError),
     /// The peer refused the connection.
     #[error("{0}")]
     Refused(Rejection),
@@ -239,6 +254,9 @@ pub struct Handshake {
     secrets: Arc<Secrets>,
     mine: Bytes,
     theirs: Option<PeerHello>,
+    /// Whether the dialler has asked for encryption and, once both hellos are known, whether the listener supports it.
+    encrypts: bool,
+    noise: Option<noise::Exchange>,
 }
 
 /// The parts of a hello that describe the connection instead of the node.
@@ -250,6 +268,8 @@ pub struct Greeting {
     pub max_message: Option<usize>,
     /// With `dialled`, the time since which the sender has been a member of its cluster.
     pub member_since: Option<Wall>,
+    /// Whether the dialler asks for encryption.
+    pub encrypt: bool,
 }
 
 impl Greeting {
@@ -257,7 +277,7 @@ impl Greeting {
     pub(crate) fn of(handler: &dyn Handler, dialled: Option<&str>, max_message: Option<usize>) -> Self {
         let dialled = dialled.filter(|address| handler.lists(address)).map(str::to_owned);
         let member_since = dialled.as_ref().and_then(|_| handler.member_since());
-        Self { dialled, max_message, member_since }
+        Self { dialled, max_message, member_since, encrypt: false }
     }
 }
 
@@ -282,7 +302,7 @@ impl Handshake {
         if mine.len() > UNAUTHENTICATED_CAP {
             return Err(HandshakeError::OwnHelloTooLong(mine.len()));
         }
-        Ok(Self { role, me, secrets, mine, theirs: None })
+        Ok(Self { role, me, secrets, mine, theirs: None, encrypts: greeting.encrypt, noise: None })
     }
 
     /// Returns the body of this side's [`FrameKind::Hello`] frame.
@@ -301,9 +321,10 @@ impl Handshake {
             (Some(FrameKind::Hello), None) => {
                 let (hello, _, greeting) = decode_hello(body)?;
                 let protocol = self.validate_peer(&hello)?;
+                self.encrypts = (self.encrypts || greeting.encrypt) && protocol > PREVIOUS_PROTOCOL;
                 self.theirs = Some(PeerHello { bytes: body.clone(), hello: Arc::new(hello), greeting, protocol });
                 Ok(match self.role {
-                    Role::Dialler => HandshakeStep::Send(FrameKind::Proof, self.prove(body)),
+                    Role::Dialler => HandshakeStep::Send(FrameKind::Proof, self.prove(body)?),
                     Role::Listener => HandshakeStep::Send(FrameKind::Hello, self.hello()),
                 })
             }
@@ -311,11 +332,16 @@ impl Handshake {
                 self.verify(&bytes, body)?;
                 check_same_cluster(&self.me, &peer, &greeting)?;
                 check_same_settings(&self.me, &peer)?;
-                let welcome = (self.role == Role::Listener).then(|| self.prove(&bytes));
+                let welcome = (self.role == Role::Listener).then(|| self.prove(&bytes)).transpose()?;
                 Ok(HandshakeStep::Verified { peer, protocol, max_message: greeting.max_message, welcome })
             }
             _ => Err(HandshakeError::Unexpected(kind)),
         }
+    }
+
+    /// Returns the keys of a verified connection, if it is encrypted.
+    pub fn into_cipher(self) -> Result<Option<Cipher>, HandshakeError> {
+        Ok(self.noise.map(noise::Exchange::finish).transpose()?)
     }
 
     /// Negotiates the protocol version and rejects a peer that has this node's ID.
@@ -338,42 +364,58 @@ impl Handshake {
         Ok(protocol)
     }
 
-    fn prove(&self, theirs: &[u8]) -> Bytes {
+    fn prove(&mut self, theirs: &[u8]) -> Result<Bytes, HandshakeError> {
         // `Secrets` is never empty.
         let key = self.secrets.0.first().copied().unwrap_or_default();
-        Bytes::copy_from_slice(self.proof(&key, self.role, theirs).as_bytes())
+        let hellos = self.transcript(theirs);
+        if !self.encrypts {
+            return Ok(Bytes::copy_from_slice(keyed_proof(&key, self.role, &hellos).as_bytes()));
+        }
+
+        // A listener continues with the secret that the dialler has used.
+        let exchange = self.noise.take().map_or_else(|| noise::Exchange::new(self.role, &key, &hellos), Ok)?;
+        Ok(self.noise.insert(exchange).write()?)
     }
 
-    fn verify(&self, theirs: &[u8], proof: &[u8]) -> Result<(), HandshakeError> {
-        let proof: [u8; 32] =
-            proof.try_into().map_err(|_| HandshakeError::Malformed("the proof (expected 32 bytes)"))?;
-        let other = match self.role {
-            Role::Dialler => Role::Listener,
-            Role::Listener => Role::Dialler,
+    fn verify(&mut self, theirs: &[u8], proof: &[u8]) -> Result<(), HandshakeError> {
+        let hellos = self.transcript(theirs);
+        let mut keys = self.secrets.0.iter();
+        let is_authentic = if self.encrypts {
+            self.noise = match self.noise.take() {
+                Some(exchange) => exchange.read(proof),
+                None => keys.find_map(|key| noise::Exchange::new(self.role, key, &hellos).ok()?.read(proof)),
+            };
+            self.noise.is_some()
+        } else {
+            let proof: [u8; 32] =
+                proof.try_into().map_err(|_| HandshakeError::Malformed("the proof (expected 32 bytes)"))?;
+            let other = match self.role {
+                Role::Dialler => Role::Listener,
+                Role::Listener => Role::Dialler,
+            };
+            // `blake3::Hash` compares in constant time.
+            keys.any(|key| keyed_proof(key, other, &hellos) == blake3::Hash::from_bytes(proof))
         };
-        // `blake3::Hash` compares in constant time.
-        let is_authentic =
-            self.secrets.0.iter().any(|key| self.proof(key, other, theirs) == blake3::Hash::from_bytes(proof));
         if is_authentic { Ok(()) } else { Err(HandshakeError::WrongSecret) }
     }
 
-    /// Computes the proof of `prover` under `key`. Both sides get the same result.
-    fn proof(&self, key: &[u8; 32], prover: Role, theirs: &[u8]) -> blake3::Hash {
-        let (dialler, listener) = match self.role {
-            Role::Dialler => (&self.mine[..], theirs),
-            Role::Listener => (theirs, &self.mine[..]),
+    /// Returns the dialler's and the listener's hello, each after its length. Both sides get the same result.
+    fn transcript(&self, theirs: &[u8]) -> Vec<u8> {
+        let hellos = match self.role {
+            Role::Dialler => [&self.mine[..], theirs],
+            Role::Listener => [theirs, &self.mine[..]],
         };
-        let mut hasher = blake3::Hasher::new_keyed(key);
-        hasher.update(&[match prover {
-            Role::Dialler => 1,
-            Role::Listener => 2,
-        }]);
-        for hello in [dialler, listener] {
-            hasher.update(&(hello.len() as u64).to_be_bytes());
-            hasher.update(hello);
-        }
-        hasher.finalize()
+        hellos.map(|hello| [&(hello.len() as u64).to_be_bytes()[..], hello].concat()).concat()
     }
+}
+
+/// Computes the proof of `prover` on a connection that Noise does not encrypt.
+fn keyed_proof(key: &[u8; 32], prover: Role, transcript: &[u8]) -> blake3::Hash {
+    let role = match prover {
+        Role::Dialler => 1,
+        Role::Listener => 2,
+    };
+    blake3::Hasher::new_keyed(key).update(&[role]).update(transcript).finalize()
 }
 
 /// Checks that the safety-critical settings match. Runs last, because any other error is more informative.
@@ -440,6 +482,8 @@ struct WireHello {
     max_message: Option<u64>,
     #[prost(uint64, optional, tag = "19")]
     member_since_ms: Option<u64>,
+    #[prost(bool, tag = "20")]
+    encrypt: bool,
 }
 
 /// Encodes the body of a [`FrameKind::Hello`] frame.
@@ -465,6 +509,7 @@ pub fn encode_hello(hello: &Hello, nonce: &Nonce, greeting: &Greeting) -> Bytes 
         defaults: hello.defaults.clone(),
         max_message: greeting.max_message.map(|bytes| bytes as u64),
         member_since_ms: greeting.member_since.map(|time| time.0),
+        encrypt: greeting.encrypt,
     };
     let mut out = MAGIC.to_vec();
     wire.encode(&mut out).expect("encoding into a Vec cannot fail");
@@ -501,7 +546,8 @@ pub fn decode_hello(body: &Bytes) -> Result<(Hello, Nonce, Greeting), HandshakeE
     };
     let nonce = wire.nonce[..].try_into().map_err(|_| Malformed("the nonce"))?;
     let max_message = wire.max_message.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
-    Ok((hello, nonce, Greeting { dialled: wire.dialled, max_message, member_since: wire.member_since_ms.map(Wall) }))
+    let member_since = wire.member_since_ms.map(Wall);
+    Ok((hello, nonce, Greeting { dialled: wire.dialled, max_message, member_since, encrypt: wire.encrypt }))
 }
 
 #[cfg(test)]

@@ -60,11 +60,66 @@ fn golden_bytes() {
             "2e302e302e313a37343032720d31302e302e302e313a3734303079edfe000000000000"
         )
     );
-    let dialler = side(Role::Dialler, hello(1), &[b"secret"], 1);
+    let mut dialler = side(Role::Dialler, hello(1), &[b"secret"], 1);
     assert_eq!(
-        hex(&dialler.prove(&encode_hello(&hello(2), &[2; 32], &Greeting::default()))),
+        hex(&dialler.prove(&encode_hello(&hello(2), &[2; 32], &Greeting::default())).unwrap()),
         "c5cca99e29a8b2cc6f44b25c9cc4f8309c96b60fd2552908f9573870c3128b7a"
     );
+}
+
+/// Starts a handshake of this release. A dialler asks for encryption.
+fn encrypting(role: Role, secrets: &[&[u8]], nonce: u8) -> Handshake {
+    let me = Hello { protocol: PROTOCOLS, ..hello(if role == Role::Dialler { 1 } else { 2 }) };
+    let greeting = Greeting { encrypt: role == Role::Dialler, ..Greeting::default() };
+    Handshake::new(role, Arc::new(me), Arc::new(Secrets::new(secrets)), [nonce; 32], &greeting).unwrap()
+}
+
+/// Passes a hello to each side, and returns the dialler's proof.
+fn exchange_hellos(dialler: &mut Handshake, listener: &mut Handshake, diallers: &Bytes, listeners: &Bytes) -> Bytes {
+    listener.receive(FrameKind::Hello as u8, diallers).unwrap();
+    match dialler.receive(FrameKind::Hello as u8, listeners).unwrap() {
+        HandshakeStep::Send(FrameKind::Proof, proof) => proof,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn encryption_needs_a_secret_that_the_listener_accepts() {
+    let (old, new): (&[u8], &[u8]) = (b"old", b"new");
+    let between =
+        |a: &[&[u8]], b: &[&[u8]]| run(encrypting(Role::Dialler, a, 1), encrypting(Role::Listener, b, 2)).map(drop);
+    assert_eq!(between(&[old, new], &[new, old]), Ok(()));
+    assert_eq!(between(&[new, old], &[old]), Err(HandshakeError::WrongSecret));
+    assert_eq!(between(&[], &[old]), Err(HandshakeError::WrongSecret));
+}
+
+#[test]
+fn encryption_cannot_be_negotiated_away_in_transit() {
+    let edit = |hello: Bytes, change: fn(&mut Hello, &mut Greeting)| {
+        let (mut hello, nonce, mut greeting) = decode_hello(&hello).unwrap();
+        change(&mut hello, &mut greeting);
+        encode_hello(&hello, &nonce, &greeting)
+    };
+    let as_old_release: fn(&mut Hello, &mut Greeting) = |hello, _| hello.protocol.1 = PREVIOUS_PROTOCOL;
+    for change in [|_: &mut Hello, greeting: &mut Greeting| greeting.encrypt = false, as_old_release] {
+        let (mut dialler, mut listener) =
+            (encrypting(Role::Dialler, &[b"s"], 1), encrypting(Role::Listener, &[b"s"], 2));
+        let (diallers, listeners) = (edit(dialler.hello(), change), edit(listener.hello(), change));
+        let proof = exchange_hellos(&mut dialler, &mut listener, &diallers, &listeners);
+        assert!(listener.receive(FrameKind::Proof as u8, &proof).is_err());
+    }
+}
+
+#[test]
+fn encrypted_handshake_rejects_a_replay_and_a_listener_without_the_secret() {
+    let (mut dialler, mut listener) = (encrypting(Role::Dialler, &[b"s"], 1), encrypting(Role::Listener, &[b"s"], 2));
+    let (diallers, listeners) = (dialler.hello(), listener.hello());
+    let proof = exchange_hellos(&mut dialler, &mut listener, &diallers, &listeners);
+
+    let mut later = encrypting(Role::Listener, &[b"s"], 3);
+    later.receive(FrameKind::Hello as u8, &diallers).unwrap();
+    assert_eq!(later.receive(FrameKind::Proof as u8, &proof), Err(HandshakeError::WrongSecret));
+    assert_eq!(dialler.receive(FrameKind::Proof as u8, &proof), Err(HandshakeError::WrongSecret));
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -125,7 +180,8 @@ fn rejects_foreign_cluster_but_accepts_fresh_nodes() {
 fn foreign_node_is_reported_only_after_authentication() {
     let other = Hello { cluster: Some(ClusterId::from_bits(8)), ..hello(1) };
     let meets = |secret: &[u8], dialled: Option<&str>| {
-        let greeting = Greeting { dialled: dialled.map(str::to_owned), member_since: Some(Wall(5)), max_message: None };
+        let greeting =
+            Greeting { dialled: dialled.map(str::to_owned), member_since: Some(Wall(5)), ..Greeting::default() };
         let secrets = Arc::new(Secrets::new(&[secret]));
         let dialler = Handshake::new(Role::Dialler, Arc::new(other.clone()), secrets, [1; 32], &greeting).unwrap();
         run(dialler, side(Role::Listener, hello(2), &[b"s"], 2)).unwrap_err()

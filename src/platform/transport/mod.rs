@@ -18,6 +18,7 @@ pub mod faults;
 pub mod frame;
 pub mod handshake;
 pub mod messages;
+pub mod noise;
 pub mod tcp;
 
 pub(crate) use error::Unsent;
@@ -114,6 +115,11 @@ pub trait Handler: Send + Sync + 'static {
         None
     }
 
+    /// Returns whether to refuse a peer that would send clear text over a network.
+    fn refuses_clear_text(&self) -> bool {
+        false
+    }
+
     /// Handles one request, concurrently with others on the same connection.
     fn handle(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply>;
 }
@@ -147,6 +153,11 @@ pub trait Transport: Send + Sync + 'static {
     /// authentication ignore this.
     fn set_secrets(&self, secrets: Secrets) {
         let _ = secrets;
+    }
+
+    /// Returns whether this transport encrypts, and so asks [`Handler::refuses_clear_text`].
+    fn encrypts(&self) -> bool {
+        false
     }
 
     /// Returns the transport's counters.

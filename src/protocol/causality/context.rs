@@ -110,6 +110,13 @@ impl TokenKeys {
         Self(accepted_forms(secrets).iter().map(|secret| blake3::derive_key(KEY_CONTEXT, secret)).collect())
     }
 
+    /// Returns the name under which logs show a key. Without the cluster secret, not even a short key can be guessed from it.
+    pub(crate) fn key_id(&self, bucket: &str, key: &[u8]) -> String {
+        let mut hasher = blake3::Hasher::new_derive_key("quorate 2027-01 key ID v1");
+        hasher.update(&self.0[0]).update(bucket.as_bytes()).update(b"/").update(key);
+        hasher.finalize().to_hex()[..16].to_owned()
+    }
+
     /// Signs `vector` for `id` in bucket generation 0. An empty vector is valid; it is the context of a 404.
     #[must_use]
     pub fn sign(&self, kind: TokenKind, id: &ObjectId, vector: &VersionVector) -> String {

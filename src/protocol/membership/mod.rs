@@ -30,6 +30,7 @@
 
 mod choose;
 pub(crate) mod degradation;
+mod encryption;
 mod exchange;
 mod phi;
 mod process_run;
@@ -40,6 +41,7 @@ mod tests;
 mod view;
 
 pub use choose::choose;
+pub use encryption::all_can_encrypt;
 pub use exchange::{DELTA_MAX, Delta, Digest, KNOWN_MAX, NodeDelta, Push};
 pub(crate) use exchange::{DigestEntry, DigestScope, REMOVED_MAX};
 pub(crate) use phi::{FailureDetector, PhiRules};

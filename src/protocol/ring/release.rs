@@ -15,6 +15,8 @@ impl Release {
     pub(crate) const LOSS_SCOPES: Self = Self(0, 7);
     /// The first release that reads a layout with an index of version 2.
     pub(crate) const INDEX_VERSION_2: Self = Self(0, 7);
+    /// The first release that encrypts peer connections without TLS.
+    pub(crate) const ENCRYPTION: Self = Self(0, 9);
 
     /// Returns the release of this build.
     pub(crate) fn current() -> Self {

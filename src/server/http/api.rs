@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderValue, Method, Response, header};
 use tokio::sync::Semaphore;
 
 use super::problem::Problem;
-use super::{discovery, explain, headers};
+use super::{browsers, discovery, explain, headers};
 use crate::kv::Kv;
 use crate::kv::admin::NodeView;
 use crate::kv::admin::backups::BackupAdmin;
@@ -202,6 +202,7 @@ impl Api {
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") });
         headers
             .insert(header::CONTENT_SECURITY_POLICY, const { HeaderValue::from_static("sandbox; default-src 'none'") });
+        browsers::forbid_embedding(headers);
         let method = method.as_str();
         let status = response.status().as_u16();
         if start.waits {

@@ -3,18 +3,24 @@
 //! Any web page can make a browser send a POST, even to loopback. Browsers add `Origin` to every request that is not a
 //! GET or HEAD, so such a request is refused unless the origin is allowed. The only other exception is the node's own
 //! console. DNS rebinding can give a foreign page that same origin, but neither a token nor an IP address as its host
-//! name.
+//! name. For the same reason, a listener without tokens answers only under the host names that it knows.
+//!
+//! A page can also embed a response as a script, image or frame, which needs no `Origin`. The response forbids that, unless
+//! its `Referer` is an allowed origin.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use axum::body::Body;
 use http::request::Parts;
 use http::uri::Authority;
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 
 use super::problem::Problem;
 use super::{codes, headers};
 use crate::platform::security::Security;
+use crate::protocol::types::parse::excerpt;
+
+const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
 /// Request extension with the `Origin` header of a page that may make changes.
 #[derive(Clone)]
@@ -79,6 +85,49 @@ pub(super) fn host(request: &HeaderMap) -> Host {
         Err(_) if host.eq_ignore_ascii_case("localhost") => Host::Loopback,
         Err(_) => Host::Name,
     }
+}
+
+/// Rejects a request under a host name that a foreign page may have pointed at this node. `own_names` are those in the node's
+/// addresses.
+pub(super) fn check_host(security: &Security, own_names: &[String], request: &HeaderMap) -> Result<(), Problem> {
+    let policy = security.policy();
+    // Browsers always send the header.
+    if policy.tokens.is_some() || !request.contains_key(header::HOST) || host(request) != Host::Name {
+        return Ok(());
+    }
+
+    let authority = authority(request);
+    let name = authority.as_ref().map_or("", Authority::host).trim_end_matches('.');
+    let known = own_names.iter().chain(&policy.hosts).map(|known| known.trim_end_matches('.'));
+    if known.chain(["localhost"]).any(|known| known.eq_ignore_ascii_case(name)) {
+        return Ok(());
+    }
+    let detail = format!(
+        "a node without tokens does not answer under the host name {:?}; use its IP address, or add the name to \
+         node.access.allowed_hosts",
+        excerpt(name)
+    );
+    Err(Problem::new(codes::FORBIDDEN, detail))
+}
+
+/// Returns whether a request comes from a page of an allowed origin that embeds the response.
+pub(super) fn is_embedded_by_allowed_page(security: &Security, request: &HeaderMap) -> bool {
+    let Some(page) = request.get(header::REFERER) else { return false };
+    let is_below =
+        |origin: &String| page.as_bytes().strip_prefix(origin.as_bytes()).is_some_and(|path| path.starts_with(b"/"));
+    security.policy().origins.iter().any(is_below)
+}
+
+/// Keeps pages of other origins from embedding a response.
+pub(super) fn forbid_embedding(response: &mut HeaderMap) {
+    response.insert(RESOURCE_POLICY, const { HeaderValue::from_static("same-origin") });
+    response.insert(header::X_FRAME_OPTIONS, const { HeaderValue::from_static("SAMEORIGIN") });
+}
+
+/// Reverses [`forbid_embedding`].
+pub(super) fn allow_embedding(response: &mut HeaderMap) {
+    response.insert(RESOURCE_POLICY, HeaderValue::from_static("cross-origin"));
+    response.remove(header::X_FRAME_OPTIONS);
 }
 
 /// Returns whether the request has the header that the console sends. A page of another origin could send it only after

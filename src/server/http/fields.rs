@@ -453,6 +453,8 @@ pub(super) const COMMON_RESPONSE_HEADERS: &[FieldSpec] = &[
     field("Cache-Control", ValueFormat::OneOf(&["no-store"]), "responses must not be cached"),
     field("X-Content-Type-Options", ValueFormat::Text, "`nosniff`"),
     field("Content-Security-Policy", ValueFormat::Text, "a sandbox, so that stored HTML cannot call the API"),
+    field("Cross-Origin-Resource-Policy", ValueFormat::Text, "`same-origin`, except for a page of an allowed origin"),
+    field("X-Frame-Options", ValueFormat::Text, "`SAMEORIGIN`, except for a page of an allowed origin"),
 ];
 /// Possible headers of an object response. `Quorate-Meta-*` and `Quorate-Expires-At` accompany a value.
 pub(super) const OBJECT_RESPONSE_HEADERS: &[FieldSpec] = &[

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use http::request::Parts;
-use http::{HeaderMap, Method, Request, header};
+use http::{HeaderMap, HeaderValue, Method, Request, header};
 use hyper::body::Incoming;
 
 use super::api::Api;
@@ -16,6 +16,7 @@ use super::console::ListenAddresses;
 use super::problem::Problem;
 use super::route_table::{Reply, typed_response};
 use super::{body, browsers, negotiation};
+use crate::kv::wire::ADMIN_ELSEWHERE;
 
 const OBJECTS: &str = "/v1/kv/BUCKET/KEY";
 const ENTRIES: [(&str, Port, &str); 5] = [
@@ -65,7 +66,13 @@ impl Index {
         let start = self.api.start_request();
         let (parts, unread) = request.into_parts();
         body::discard_unread(&self.api, parts.headers.contains_key(header::EXPECT), Body::new(unread));
-        self.api.finish(&parts.method, start, self.page(&parts))
+        let mut response = self.api.finish(&parts.method, start, self.page(&parts));
+        if self.port == Port::Client
+            && !self.addresses.is_some_and(|bound| has_admin_on_next_port(bound, &parts.headers))
+        {
+            response.headers_mut().insert(ADMIN_ELSEWHERE, HeaderValue::from_static("true"));
+        }
+        response
     }
 
     fn page(&self, request: &Parts) -> Result<Reply, Problem> {
@@ -115,6 +122,22 @@ impl Index {
     }
 }
 
+/// Returns whether the admin listener has the port after the client listener's, on the host that a request names.
+fn has_admin_on_next_port(ListenAddresses { client, admin }: ListenAddresses, request: &HeaderMap) -> bool {
+    let named = browsers::authority(request);
+    client.port().checked_add(1) == Some(admin.port()) && named.is_some_and(|it| listens_on(admin, client, it.host()))
+}
+
+/// Returns whether the listener `target` is on `host`, under which the listener `called` was reached.
+fn listens_on(target: SocketAddr, called: SocketAddr, host: &str) -> bool {
+    match target.ip() {
+        ip if ip == called.ip() => true,
+        ip if ip.is_unspecified() => ip.is_ipv4() == called.is_ipv4(),
+        ip if host == "localhost" => ip.is_loopback(),
+        ip => host.trim_matches(['[', ']']).parse::<IpAddr>() == Ok(ip),
+    }
+}
+
 /// Returns the `host:port` of the listener `target` for the sender of a request to the listener `called`. The result
 /// needs no escaping in HTML or on a terminal.
 fn authority_of(target: SocketAddr, called: SocketAddr, request: &HeaderMap) -> Option<String> {
@@ -124,11 +147,5 @@ fn authority_of(target: SocketAddr, called: SocketAddr, request: &HeaderMap) -> 
     if host.is_empty() || !host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte)) {
         return None;
     }
-    let listens_on_host = match target.ip() {
-        ip if ip == called.ip() => true,
-        ip if ip.is_unspecified() => ip.is_ipv4() == called.is_ipv4(),
-        ip if host == "localhost" => ip.is_loopback(),
-        ip => host.trim_matches(['[', ']']).parse::<IpAddr>() == Ok(ip),
-    };
-    listens_on_host.then(|| format!("{host}:{}", target.port()))
+    listens_on(target, called, host).then(|| format!("{host}:{}", target.port()))
 }

@@ -3,6 +3,7 @@
 //! Nearly all requests are for objects, so they are matched by path prefix before axum, whose routing would add a tenth
 //! to the cost of a small read. Everything else goes to a [`Router`]. No path is handled by both.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use axum::Router;
@@ -15,6 +16,7 @@ use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 
 use super::api::{Api, TruncatedTarget};
+use super::body;
 use super::browsers::{self, AllowedOrigin};
 use super::console::{Console, Dispatch, ListenAddresses};
 use super::index::{Index, Port};
@@ -39,6 +41,8 @@ pub struct Routes {
     client: Option<Arc<Routes>>,
     /// The port of the console that may call this listener, if this is a client listener.
     console_port: Option<u16>,
+    /// The host names in the node's addresses, or `None` if this listener answers under any name.
+    own_names: Option<Arc<[String]>>,
 }
 
 impl Routes {
@@ -69,6 +73,24 @@ impl Routes {
         }
     }
 
+    /// Refuses requests under other host names than these and the allowed ones, for as long as the node has no tokens.
+    pub(crate) fn restrict_hosts(&mut self, own_names: Arc<[String]>) {
+        self.own_names = Some(own_names);
+    }
+
+    /// Returns the refusal of a request that has a foreign host name, or else the request.
+    fn check_host(&self, request: Request<Incoming>) -> ControlFlow<Response<AnyBody>, Request<Incoming>> {
+        let Some((names, Index { api, .. })) = self.own_names.as_ref().zip(self.index.as_ref()) else {
+            return ControlFlow::Continue(request);
+        };
+        let Err(problem) = browsers::check_host(&api.security, names, request.headers()) else {
+            return ControlFlow::Continue(request);
+        };
+        let (parts, unread) = request.into_parts();
+        body::discard_unread(api, parts.headers.contains_key(header::EXPECT), Body::new(unread));
+        ControlFlow::Break(api.finish(&parts.method, api.start_request(), Err(problem)).map(Either::Right))
+    }
+
     pub(super) fn serves_objects(&self) -> bool {
         self.objects.is_some()
     }
@@ -91,8 +113,12 @@ impl Routes {
     pub(super) async fn handle_with_console(
         &self,
         connection: &Connection,
-        mut request: Request<Incoming>,
+        request: Request<Incoming>,
     ) -> (Response<AnyBody>, Option<&Arc<ResponseBudget>>) {
+        let mut request = match self.check_host(request) {
+            ControlFlow::Continue(request) => request,
+            ControlFlow::Break(refusal) => return (refusal, None),
+        };
         mark_if_truncated(connection, &mut request);
         let dispatch = match &self.console {
             Some(console) => console.dispatch(request, connection.remote).await,
@@ -107,8 +133,16 @@ impl Routes {
     }
 
     /// Handles one request received on `connection`.
-    pub(super) async fn handle(&self, connection: &Connection, mut request: Request<Incoming>) -> Response<AnyBody> {
+    pub(super) async fn handle(&self, connection: &Connection, request: Request<Incoming>) -> Response<AnyBody> {
+        let mut request = match self.check_host(request) {
+            ControlFlow::Continue(request) => request,
+            ControlFlow::Break(refusal) => return refusal,
+        };
         mark_if_truncated(connection, &mut request);
+        let may_embed = self
+            .objects
+            .as_ref()
+            .is_some_and(|api| browsers::is_embedded_by_allowed_page(&api.security, request.headers()));
         let origin = self.objects.as_ref().and_then(|api| AllowedOrigin::of(&api.security, request.headers()));
         let origin = origin.or_else(|| AllowedOrigin::of_admin_port(request.headers(), self.console_port?));
         if let Some(origin) = &origin {
@@ -133,6 +167,9 @@ impl Routes {
                 answer.map(Either::Right)
             }
         };
+        if may_embed {
+            browsers::allow_embedding(response.headers_mut());
+        }
         if let Some(origin) = origin {
             origin.expose(response.headers_mut());
         }
@@ -149,6 +186,7 @@ impl From<Router> for Routes {
             console: None,
             client: None,
             console_port: None,
+            own_names: None,
         }
     }
 }

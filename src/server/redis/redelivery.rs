@@ -161,7 +161,7 @@ pub(super) async fn sweep(server: Weak<Server>, env: Env) {
             if matches!(server.kind_of(bucket), Ok(KeyspaceKind::Linearizable))
                 && let Err(error) = sweep_database(&server, bucket).await
             {
-                tracing::debug!(%bucket, %error, "cannot put back a popped element; will retry");
+                tracing::debug!(%bucket, error = error.code.as_str(), "cannot put back a popped element; will retry");
             }
         }
     }

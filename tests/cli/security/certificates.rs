@@ -255,7 +255,13 @@ async fn embedded_node_serves_tls_and_reloads_tokens() {
     let site = Site::new(1, &[]);
     let [certificate, key, ca] = ["certs/node.crt", "certs/node.key", "certs/ca.crt"].map(|name| site.path(name));
     let builder = Node::builder().peer_listen("127.0.0.1:0").client_listen("127.0.0.1:0");
-    let node = builder.tls(certificate, key, &ca).tokens_file(site.path("tokens")).start().await.unwrap();
+    let node = builder
+        .tls(certificate, key, &ca)
+        .secret("sixteen bytes or more")
+        .tokens_file(site.path("tokens"))
+        .start()
+        .await
+        .unwrap();
     node.wait_until_serving().await;
     let builder = Client::builder([format!("https://{}", node.client_addr().unwrap())]).token(site.secret("root"));
     assert!(!format!("{builder:?}").contains("qrt_"));

@@ -6,18 +6,15 @@ use super::site::{Site, TLS, TOKENS, reload};
 fn doctor_blames_insecure_only_when_it_permits_a_listener() {
     let _cpu = crate::support::cpu::exclusive_blocking();
     let site = Site::new(1, &[]);
-    site.run("echo sixteen bytes or more > secret");
     let doctor = |flags: &str| {
         site.try_run(&format!("quorate doctor --config quorate.toml --set node.client_listen=0.0.0.0:7400 {flags}")).1
     };
-    let secret = "--set cluster.secret_file=secret";
-    let output = doctor(secret);
-    assert!(!output.contains("insecure") && output.contains("ok     listeners"), "{output}");
-    assert!(output.contains("0.0.0.0:7400 is unauthenticated"), "{output}");
-    assert!(!doctor(&format!("{secret} --set node.access.tokens_file=tokens")).contains("unauthenticated"));
-    assert!(doctor("--set node.insecure=true").contains("node.insecure allows access without a secret"));
-    let open_admin = doctor(&format!("{secret} --set node.insecure=true --set node.admin_listen=0.0.0.0:7401"));
-    assert!(open_admin.contains("node.insecure allows access without a token"), "{open_admin}");
+    for insecure in [false, true] {
+        let output = doctor(&format!("--set node.access.tokens_file=tokens --set node.insecure={insecure}"));
+        assert!(!output.contains("insecure") && output.contains("ok     listeners"), "{output}");
+    }
+    let open = doctor("--set node.insecure=true");
+    assert!(open.contains("node.insecure lets anyone in, because node.access.tokens_file"), "{open}");
 }
 
 #[test]

@@ -2,8 +2,11 @@
 
 mod browsers;
 mod certificates;
+mod credentials;
 mod doctor;
 mod expiry;
+mod leaks;
+mod network;
 mod redis;
 mod rights;
 mod rollout;

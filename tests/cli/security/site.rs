@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::process::stdout;
+use crate::support::process::{quorate, stdout};
 use crate::support::server::Server;
 use crate::support::skip::skip;
 
@@ -28,7 +28,7 @@ impl Site {
         }
         let site = Self { nodes, dir };
         site.configure(settings);
-        site.run("quorate cert ca; quorate cert node node");
+        site.run("quorate cert ca; quorate cert node node; echo the secret of a test site > secret");
         site.create_token("root", "--admin --read '*' --write '*' --manage '*'");
         site
     }
@@ -41,8 +41,9 @@ impl Site {
 
     /// Writes the configuration file with these lines in `[node]`.
     pub(super) fn configure(&self, settings: &[&str]) {
-        let settings = settings.concat().replace("DIR", self.dir.path().to_str().unwrap());
-        let text = format!("[cluster]\npartitions = 16\nn = {}\n[node]\ntimeout = '20s'\n{settings}", self.nodes.len());
+        let cluster = format!("secret_file = 'DIR/secret'\npartitions = 16\nn = {}", self.nodes.len());
+        let text = format!("[cluster]\n{cluster}\n[node]\ntimeout = '20s'\n{}", settings.concat());
+        let text = text.replace("DIR", self.dir.path().to_str().unwrap());
         std::fs::write(self.path("quorate.toml"), text).unwrap();
     }
 
@@ -60,7 +61,8 @@ impl Site {
 
     /// Runs a shell script and returns its success and output. `$CLIENT`, `$ADMIN` and `$PEER` are the first node's.
     pub(super) fn try_run(&self, script: &str) -> (bool, String) {
-        let programs = Path::new(env!("CARGO_BIN_EXE_quorate")).parent().unwrap();
+        let command = quorate(["version"]);
+        let programs = Path::new(command.get_program()).parent().unwrap();
         let (ports, mut shell) = (&self.nodes[0].ports, Command::new("bash"));
         shell.env_clear().env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap()));
         for (name, port) in [("CLIENT", ports.client), ("ADMIN", ports.admin), ("PEER", ports.peer)] {

@@ -49,7 +49,9 @@ async fn unusable_addresses_fail_before_any_data_is_written() {
     let builder = || Node::builder().peer_listen("127.0.0.1:0").data_dir(&data);
     for (builder, cause) in [
         (builder().client_listen(&taken), &*taken),
-        (builder().client_listen("0.0.0.0:0"), "0.0.0.0:0"),
+        (builder().client_listen("0.0.0.0:0").secret("sixteen bytes or more"), "node.access.tokens_file"),
+        (builder().redis_listen("0.0.0.0:0").secret("sixteen bytes or more"), "node.access.tokens_file"),
+        (builder().tokens_file("tokens"), "cluster.secret_file"),
         (builder().admin_listen("0.0.0.0:0").secret("sixteen bytes or more"), "admin_token"),
         (builder().seeds([&taken]), "advertise"),
     ] {

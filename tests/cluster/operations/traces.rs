@@ -27,6 +27,7 @@ async fn trace_id_reaches_all_replicas_and_slow_requests_are_logged() {
         server.set("node.log.filter", "info,quorate::trace=trace");
         server.set("cluster.partitions", "16");
         server.set("node.log.slow", "300ms");
+        server.set("node.log.keys", "true");
     }
     start_all(&mut servers).await;
     let id = ObjectId::new(Bucket::new("b").unwrap(), Key::new("a key").unwrap());

@@ -109,7 +109,8 @@ async fn read_token_discovers_only_members_that_pass_tls_and_accept_it() {
     let advertised = [None, None, Some(plain.address.clone()), Some(unnamed.clone()), None];
     let secure = |index, builder: Builder| {
         let builder = if index == 3 { builder.client_listen(&unnamed) } else { builder };
-        let builder = builder.tokens_file(path(if index == 4 { "outdated" } else { "tokens" }));
+        let builder =
+            builder.secret("sixteen bytes or more").tokens_file(path(if index == 4 { "outdated" } else { "tokens" }));
         builder.tls(path("certs/node.crt"), path("certs/node.key"), path("certs/ca.crt"))
     };
     let nodes = cluster_advertising(5, |index| advertised[index].clone(), secure).await;

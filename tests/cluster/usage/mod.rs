@@ -58,7 +58,7 @@ impl Cluster {
     /// Adds a token before the start, and returns its secret.
     fn token(&mut self, name: &str, flags: &str) -> String {
         let file = self.root.path().join("tokens").display().to_string();
-        self.set("node.access.tokens_file", &file);
+        self.servers.iter_mut().for_each(|server| server.require_tokens(file.as_ref()));
         let created = quorate(["token", "create", name, "--file", &file].into_iter().chain(flags.split(' '))).output();
         stdout(&created.unwrap()).trim().to_owned()
     }

@@ -1,5 +1,6 @@
 //! The `Transport` contract suite, run on TCP and on the simulated network.
 
+mod encryption;
 mod release_gate;
 #[cfg(feature = "sim")]
 mod simulated;

@@ -18,10 +18,16 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const CURRENT_STORE: StoreId = StoreId::from_bits(1001);
 
 /// Answers the query for its release as it is told to, and echoes other requests.
-struct EarlierNode {
+pub(super) struct EarlierNode {
     release: Mutex<Result<&'static str, RefusalCode>>,
     queries: AtomicUsize,
     echo: Arc<Echo>,
+}
+
+impl EarlierNode {
+    pub(super) fn new(release: Result<&'static str, RefusalCode>) -> Arc<Self> {
+        Arc::new(Self { release: release.into(), queries: 0.into(), echo: Echo::new() })
+    }
 }
 
 impl Handler for EarlierNode {
@@ -85,7 +91,7 @@ impl Pair {
             current: Side::bind(1, PROTOCOLS).await,
             current_handler: Echo::new(),
             earlier: Side::bind(2, (1, newest_protocol)).await,
-            earlier_handler: Arc::new(EarlierNode { release: release.into(), queries: 0.into(), echo: Echo::new() }),
+            earlier_handler: EarlierNode::new(release),
         };
         assert_eq!(pair.current.hello.store, CURRENT_STORE);
         pair.serve();

@@ -67,7 +67,7 @@ pub(crate) fn hello(n: u128, address: &str) -> Hello {
         zone: "z".into(),
         peer_address: address.into(),
         client_address: address.into(),
-        protocol: (1, 1),
+        protocol: quorate::platform::transport::handshake::PROTOCOLS,
         settings: 0,
         defaults: String::new(),
     }

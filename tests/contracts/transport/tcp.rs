@@ -22,7 +22,8 @@ use super::suite::{Echo, Endpoint, TestNetwork, echo_request, echoed, hello};
 
 const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Loopback;
+/// Loopback, under the host name with which the endpoints call each other.
+pub(super) struct Loopback(pub(super) &'static str);
 
 impl TestNetwork for Loopback {
     fn endpoint(&self) -> BoxFuture<'_, Endpoint> {
@@ -30,7 +31,7 @@ impl TestNetwork for Loopback {
             // Disable idle probes, which would mask a missed wake-up.
             let (transport, env) =
                 tcp(TcpConfig { idle_probe: Duration::from_secs(3600), ..TcpConfig::default() }).await;
-            let address = transport.local_address().unwrap().to_owned();
+            let address = transport.local_address().unwrap().replace("127.0.0.1", self.0);
             Endpoint { transport: Arc::new(transport), address, env }
         })
     }
@@ -62,7 +63,7 @@ macro_rules! contract {
     ($($check:ident),* $(,)?) => {
         $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
         async fn $check() {
-            suite::$check(&Loopback).await;
+            suite::$check(&Loopback("127.0.0.1")).await;
         })*
     };
 }
@@ -85,7 +86,7 @@ contract!(
 
 #[tokio::test]
 async fn the_whole_suite_on_one_thread() {
-    suite::all(&Loopback).await;
+    suite::all(&Loopback("127.0.0.1")).await;
 }
 
 /// Opens a raw connection and completes the peer handshake.

@@ -160,7 +160,7 @@ fn no_request_fails_while_a_node_joins_and_another_leaves() {
 
 #[test]
 fn no_request_fails_while_the_clocks_are_corrected() {
-    assert_no_request_fails(&Routine::ALL[2..], [3]);
+    assert_no_request_fails(&Routine::ALL[2..], [2, 3]);
 }
 
 #[test]

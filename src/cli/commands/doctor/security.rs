@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::finding::Finding;
-use crate::cli::config::{Settings, host_port, is_loopback};
+use crate::cli::config::Settings;
 use crate::cli::support::series::Series;
 use crate::platform::security::expiry::Expiry;
 use crate::platform::security::tls::error::format_time;
 use crate::protocol::types::Wall;
+use crate::protocol::types::address::is_loopback;
 
 /// Days of remaining validity below which a certificate gets a note, and below which it fails the check.
 const RENEW_DAYS: u64 = 30;
@@ -16,43 +17,29 @@ const TOKEN_EXPIRY_METRIC: &str = "quorate_access_token_expiry_timestamp_seconds
 const TOKENS_ADVICE: &str = "create tokens with `quorate token create`, and set node.access.tokens_file";
 const COPY_TOKENS_ADVICE: &str = "copy one node.access.tokens_file to every node, and send them SIGHUP";
 
-fn is_exposed(address: &str) -> bool {
-    host_port(address).is_ok_and(|(host, _)| !is_loopback(host))
-}
-
 /// Checks the protection of each local listener that other machines can reach.
 pub(super) fn check_listeners(settings: &Settings) -> Vec<Finding> {
-    let Settings { client_listen, admin_listen, .. } = settings;
-    let Some(exposed) = settings.listeners().map(|(_, address)| address).find(|address| is_exposed(address)) else {
+    if let Err(missing) = settings.exposure().check() {
+        let text = format!("node.insecure lets anyone in, because {} is not set", missing.entry);
+        return vec![Finding::failed(
+            "listeners",
+            text,
+            "create it with `quorate credentials`, and remove node.insecure",
+        )];
+    }
+
+    let exposed = || settings.listeners().filter(|(_, address)| !is_loopback(address));
+    let Some((_, address)) = exposed().next() else {
         return vec![Finding::ok("listeners", "on loopback: only this machine reaches them")];
     };
-    let has_tokens = settings.options.access.tokens_file.is_some();
-    let insecure = |address: &str, missing: &str, setting: &str| {
-        let text =
-            format!("{address} is reachable from other machines, and node.insecure allows access without a {missing}");
-        Finding::failed("listeners", text, format!("set {setting}, and leave --insecure out"))
-    };
-    let mut findings = Vec::new();
-    if settings.config.cluster.secrets.is_empty() {
-        findings.push(insecure(exposed, "secret", "cluster.secret_file"));
-    }
-    if is_exposed(admin_listen) && settings.admin_token_file.is_none() && !has_tokens {
-        findings.push(insecure(admin_listen, "token", "node.admin_token_file"));
-    }
-    if findings.is_empty() {
-        findings
-            .push(Finding::ok("listeners", format!("{exposed} is reachable from other machines, and a secret is set")));
-    }
-    let client_ports = std::iter::once(client_listen).chain(&settings.options.redis.listen);
-    for address in client_ports.filter(|address| is_exposed(address) && !has_tokens) {
-        let text = format!(
-            "the client port {address} is unauthenticated: anyone who reaches it can read or purge every bucket"
-        );
-        findings.push(Finding::note("tokens", text, TOKENS_ADVICE));
-    }
-    if !settings.options.tls.is_enabled() {
-        let next = "create certificates with `quorate cert`, and set the files in [node.tls]";
-        findings.push(Finding::note("tls", format!("traffic to {exposed} is in clear text"), next));
+    let mut findings =
+        vec![Finding::ok("listeners", format!("{address} is reachable from other machines, and needs credentials"))];
+    // Peers encrypt without TLS.
+    if let Some((_, address)) = exposed().find(|(key, _)| *key != "node.peer_listen")
+        && !settings.options.tls.is_enabled()
+    {
+        let next = "create certificates with `quorate credentials`, and set the files in [node.tls]";
+        findings.push(Finding::note("tls", format!("traffic to {address} is in clear text"), next));
     }
     findings
 }
@@ -78,7 +65,7 @@ impl MemberSecurity {
         let tokens = metrics.label_values(TOKEN_EXPIRY_METRIC, "token");
         Self {
             name: name.to_owned(),
-            exposed: client_address.is_some_and(is_exposed),
+            exposed: client_address.is_some_and(|address| !is_loopback(address)),
             expiry: value("quorate_tls_expiry_timestamp_seconds"),
             requires_tls: value("quorate_tls_required").is_some(),
             tokens_checksum: value("quorate_access_tokens_checksum"),

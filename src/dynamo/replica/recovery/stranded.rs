@@ -89,8 +89,8 @@ impl RecordPage {
             }
             *record = match storage.get(Keyspace::Objects, stored) {
                 Err(StorageError::Corrupt { .. }) => {
-                    let id = name_of(stored).map(|(id, _)| id);
-                    warn!(key = ?id, "cannot keep a key that its bucket's creation or purge hid, because it is damaged");
+                    let bucket = name_of(stored).map(|(id, _)| tracing::field::display(id.bucket));
+                    warn!(bucket, "cannot keep a key that its bucket's creation or purge hid, because it is damaged");
                     Bytes::new()
                 }
                 found => found?.unwrap_or_default(),

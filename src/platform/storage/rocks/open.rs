@@ -37,6 +37,7 @@ impl RocksStorage {
         let path = data_dir.join(DIRECTORY);
         directories::finish_salvage(data_dir)?;
         with_path(&path, create_durably(&path))?;
+        directories::make_private(data_dir, options.copies.as_deref());
         let lock = StoreLock::acquire(&path)?;
         let staged = ingest::staged_files(&path)?;
         ingest::restore_tables(&path, &staged)?;

@@ -12,9 +12,11 @@ use super::{Identity, Inner, release_gate};
 use crate::platform::transport::counters::count;
 use crate::platform::transport::frame::{self, Frame, FrameKind, UNAUTHENTICATED_CAP};
 use crate::platform::transport::handshake::{
-    Greeting, Handshake, HandshakeError, HandshakeStep, Nonce, PREVIOUS_PROTOCOL, Role,
+    Greeting, Handshake, HandshakeError, HandshakeStep, Nonce, PREVIOUS_PROTOCOL, Role, clear_text_message,
 };
+use crate::platform::transport::noise::Cipher;
 use crate::platform::transport::{CallError, Hello, Rejection, RejectionCause};
+use crate::protocol::types::address::is_loopback;
 
 /// Connection whose peer has proved that it knows the cluster secret.
 pub(super) struct AuthenticatedStream {
@@ -24,9 +26,25 @@ pub(super) struct AuthenticatedStream {
     pub(super) max_message: Option<usize>,
     /// The proof that the dialler still waits for.
     welcome: Option<Bytes>,
+    /// The keys with which the stream is encrypted after the handshake.
+    cipher: Option<Cipher>,
+    has_tls: bool,
     pub(super) stream: Box<dyn Stream>,
     /// Bytes read beyond the handshake.
     pub(super) input: BytesMut,
+}
+
+impl AuthenticatedStream {
+    /// Sends the listener's proof, if this is the listener, and starts any encryption.
+    async fn complete(mut self, inner: &Inner) -> Result<Self, CallError> {
+        if let Some(proof) = self.welcome.take() {
+            send(&mut self.stream, FrameKind::Proof, &proof).await?;
+        }
+        if let Some(cipher) = self.cipher.take() {
+            self.stream = cipher.wrap(self.stream, std::mem::take(&mut self.input), Arc::clone(&inner.counters));
+        }
+        Ok(self)
+    }
 }
 
 /// Runs the handshake with a timeout, as the dialler if `dialled` is set and otherwise as the listener. No request has
@@ -55,6 +73,15 @@ async fn admit(
     stream: Box<dyn Stream>,
 ) -> Result<AuthenticatedStream, CallError> {
     let mut opened = authenticate(inner, dialled, identity, stream).await?;
+    if dialled.is_some() {
+        // The listener has completed its handshake, so even a refusal must be encrypted.
+        opened = opened.complete(inner).await?;
+    }
+
+    let is_exposed = !opened.has_tls && !is_loopback(dialled.unwrap_or(&opened.peer.peer_address));
+    if opened.protocol == PREVIOUS_PROTOCOL && is_exposed && identity.handler.refuses_clear_text() {
+        return Err(refuse(&mut opened.stream, clear_text_message(&opened.peer.name)).await);
+    }
     if let Err(text) = identity.handler.admit(&opened.peer) {
         return Err(refuse(&mut opened.stream, text).await);
     }
@@ -68,10 +95,7 @@ async fn admit(
         return Err(refuse(&mut opened.stream, rejection.text).await);
     }
 
-    if let Some(proof) = opened.welcome.take() {
-        send(&mut opened.stream, FrameKind::Proof, &proof).await?;
-    }
-    Ok(opened)
+    opened.complete(inner).await
 }
 
 /// Exchanges hellos and proofs, except for the listener's proof.
@@ -79,22 +103,24 @@ pub(super) async fn authenticate(
     inner: &Inner,
     dialled: Option<&str>,
     identity: &Identity,
-    mut stream: Box<dyn Stream>,
+    stream: Box<dyn Stream>,
 ) -> Result<AuthenticatedStream, CallError> {
     let mut input = BytesMut::new();
     #[cfg(feature = "tls")]
-    {
-        stream = match dialled {
-            Some(address) => tls::connect(inner, address, stream).await?,
-            None => tls::accept(inner, stream, &mut input).await?,
-        };
-    }
+    let (mut stream, has_tls) = match dialled {
+        Some(address) => tls::connect(inner, address, stream).await?,
+        None => tls::accept(inner, stream, &mut input).await?,
+    };
+    #[cfg(not(feature = "tls"))]
+    let (mut stream, has_tls) = (stream, false);
 
     let role = if dialled.is_some() { Role::Dialler } else { Role::Listener };
-    let greeting = Greeting::of(&*identity.handler, dialled, Some(inner.config.max_message));
+    let encrypt = !has_tls && dialled.is_some_and(|address| !is_loopback(address));
+    let greeting = Greeting { encrypt, ..Greeting::of(&*identity.handler, dialled, Some(inner.config.max_message)) };
+    let local_failure = |error: HandshakeError| CallError::rejected(RejectionCause::Other, error.to_string());
     let mut handshake =
         Handshake::new(role, identity.hello.clone(), inner.secrets.load_full(), nonce(inner), &greeting)
-            .map_err(|error| CallError::rejected(RejectionCause::Other, error.to_string()))?;
+            .map_err(local_failure)?;
     if role == Role::Dialler {
         send(&mut stream, FrameKind::Hello, &handshake.hello()).await?;
     }
@@ -104,7 +130,17 @@ pub(super) async fn authenticate(
         match handshake.receive(frame.kind, &frame.body) {
             Ok(HandshakeStep::Send(kind, body)) => send(&mut stream, kind, &body).await?,
             Ok(HandshakeStep::Verified { peer, protocol, max_message, welcome }) => {
-                return Ok(AuthenticatedStream { peer, protocol, max_message, welcome, stream, input });
+                let cipher = handshake.into_cipher().map_err(local_failure)?;
+                return Ok(AuthenticatedStream {
+                    peer,
+                    protocol,
+                    max_message,
+                    welcome,
+                    cipher,
+                    has_tls,
+                    stream,
+                    input,
+                });
             }
             Err(HandshakeError::RefusedElsewhere(text)) => return Err(CallError::OtherCluster(text)),
             Err(HandshakeError::Refused(rejection)) => return Err(CallError::Rejected(rejection)),

@@ -297,6 +297,10 @@ impl Transport for TcpTransport {
         Some(self.inner.net.resolve(address))
     }
 
+    fn encrypts(&self) -> bool {
+        true
+    }
+
     fn stats(&self) -> Stats {
         self.inner.counters.snapshot()
     }

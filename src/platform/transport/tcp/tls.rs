@@ -33,29 +33,30 @@ impl TcpTransport {
     }
 }
 
-/// Wraps an outbound connection in TLS if the mode calls for it.
+/// Wraps an outbound connection in TLS if the mode calls for it. Also returns whether it did.
 pub(super) async fn connect(
     inner: &Inner,
     address: &str,
     stream: Box<dyn Stream>,
-) -> Result<Box<dyn Stream>, CallError> {
-    let Some(policy) = policy(inner) else { return Ok(stream) };
+) -> Result<(Box<dyn Stream>, bool), CallError> {
+    let Some(policy) = policy(inner) else { return Ok((stream, false)) };
     let tls = match &policy.tls {
         Some(tls) if policy.tls_mode != Some(TlsMode::Allowed) => tls,
-        _ => return Ok(stream),
+        _ => return Ok((stream, false)),
     };
     let name = tls.name_of_peer(address).map_err(|cause| failure(inner, Some(address), &cause))?;
     let handshake = Box::pin(tls.peer_connector.connect(name, BufReader::with_capacity(READ_BUFFER_BYTES, stream)));
-    Ok(Box::new(handshake.await.map_err(|error| io_failure(inner, Some(address), &error))?))
+    Ok((Box::new(handshake.await.map_err(|error| io_failure(inner, Some(address), &error))?), true))
 }
 
-/// Wraps an inbound connection in TLS if the peer starts it. Otherwise appends the bytes that it read to `input`.
+/// Wraps an inbound connection in TLS if the peer starts it, and returns whether it did. Otherwise appends the bytes that it read
+/// to `input`.
 pub(super) async fn accept(
     inner: &Inner,
     mut stream: Box<dyn Stream>,
     input: &mut BytesMut,
-) -> Result<Box<dyn Stream>, CallError> {
-    let Some(policy) = policy(inner) else { return Ok(stream) };
+) -> Result<(Box<dyn Stream>, bool), CallError> {
+    let Some(policy) = policy(inner) else { return Ok((stream, false)) };
     let mut start = [0; 6];
     stream.read_exact(&mut start).await.map_err(|error| io_failure(inner, None, &error))?;
     // A handshake record with a ClientHello. In a first frame the sixth byte is a high byte of the length, and zero.
@@ -66,13 +67,13 @@ pub(super) async fn accept(
             // An empty session always has space for six bytes.
             let handshake =
                 Box::pin(tls.peer_acceptor.accept_with(stream, |session| drop(session.read_tls(&mut &start[..]))));
-            Ok(Box::new(handshake.await.map_err(|error| io_failure(inner, None, &error))?))
+            Ok((Box::new(handshake.await.map_err(|error| io_failure(inner, None, &error))?), true))
         }
         None if is_tls => Err(refuse(inner, stream, &TlsError::NotConfigured).await),
         _ if policy.requires_tls() => Err(refuse(inner, stream, &TlsError::ClearTextRefused).await),
         _ => {
             input.extend_from_slice(&start);
-            Ok(stream)
+            Ok((stream, false))
         }
     }
 }

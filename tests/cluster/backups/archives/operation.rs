@@ -30,7 +30,7 @@ async fn follower_with_a_read_only_token_prunes_and_exports_the_age_of_its_newes
         command
     };
     let mut cluster = Cluster::new(1, root.path());
-    cluster.servers[0].set("node.access.tokens_file", &tokens);
+    cluster.servers[0].require_tokens(tokens.as_ref());
     cluster.servers[0].start();
     cluster.servers[0].wait_until_ready().await;
     let run =
