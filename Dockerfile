@@ -4,7 +4,7 @@
 #   docker build -t quorate .
 #   docker run --rm -p 127.0.0.1:7400:7400 -v quorate-data:/var/lib/quorate \
 #       -e QUORATE_NODE__CLIENT_LISTEN=0.0.0.0:7400 -e QUORATE_NODE__INSECURE=true quorate      # to try it
-#   docker compose -f config/compose.yaml up --build                                           # three nodes, a secret
+#   docker compose -f config/compose.yaml up --build                                           # see its header first
 #
 # Cargo's directories are cache mounts, so only the first build on a machine compiles RocksDB.
 
@@ -51,7 +51,7 @@ COPY config/quorate.toml /etc/quorate/quorate.toml
 COPY LICENSE packaging/debian/copyright packaging/third-party-notices.txt /usr/share/doc/quorate/
 USER quorate
 WORKDIR /var/lib/quorate
-# The server listens on loopback until you configure addresses and a secret. Mount a file over /etc/quorate/quorate.toml
+# The server listens on loopback until you configure addresses and credentials. Mount a file over /etc/quorate/quorate.toml
 # (see config/node1.toml), or set QUORATE_... variables.
 ENV QUORATE_NODE__DATA_DIR=/var/lib/quorate
 VOLUME /var/lib/quorate

@@ -1,17 +1,20 @@
-# Three nodes in three zones. compose.tls.yaml adds TLS and access tokens.
+# Three nodes in three zones, with TLS and tokens. Create their credentials, and start them:
 #
-#   head -c 32 /dev/urandom | base64 > config/cluster-secret
-#   head -c 32 /dev/urandom | base64 > config/admin-token
-#   chmod 640 config/cluster-secret config/admin-token
-#   sudo chown 10001:65534 config/cluster-secret config/admin-token
+#   docker compose -f config/compose.yaml build
+#   docker run --rm -u "$(id -u)" -v "$PWD/config:/config" quorate:local \
+#     credentials alpha --host beta,gamma --dir /config/credentials
+#   chmod g+r config/credentials/* && sudo chgrp 10001 config/credentials/*
 #   docker compose -f config/compose.yaml up --build
-#   curl -i -X PUT --data hello http://127.0.0.1:7400/v1/kv/greetings/world
-#   redis-cli -p 7403 SET greeting hello
-#   docker compose -f config/compose.yaml exec alpha quorate doctor --admin-token-file /run/secrets/admin-token
 #
-# The client and Redis ports have no authentication, so they are published on loopback only.
+# Use them from another terminal:
 #
-# The nodes run as user 10001, and Prometheus reads admin-token as group 65534. The chown is for Linux hosts only.
+#   token=$(cat config/credentials/app.token) ca=config/credentials/ca.crt
+#   curl -i --cacert $ca --oauth2-bearer $token -X PUT --data hello https://127.0.0.1:7400/v1/kv/greetings/world
+#   REDISCLI_AUTH=$token redis-cli -p 7403 --tls --cacert $ca SET greeting hello
+#   docker compose -f config/compose.yaml exec alpha quorate doctor
+#
+# The containers read the credentials as group 10001; the chgrp is for Linux hosts only. The nodes share one certificate,
+# which expires after a year. Compose mounts single files, so restart the nodes after replacing one.
 #
 # With Prometheus (http://127.0.0.1:9090), its alerts and a Grafana dashboard (http://127.0.0.1:3000) beside them:
 #
@@ -26,11 +29,17 @@ x-node: &node
   restart: unless-stopped
   # Longer than shutdown_timeout (30 s), so that a draining node is not killed.
   stop_grace_period: 40s
-  secrets: [cluster-secret, admin-token]
-  # Repeats the image's health check, because the ports are chosen here. It is a string, because podman-compose
-  # appends an overlay's list instead of replacing it.
+  user: "10001:10001"
+  secrets: [secret, tokens, ca.crt, node.crt, node.key, ops.token]
+  # For the commands that you run in a container.
+  environment:
+    QUORATE_ENDPOINTS: https://127.0.0.1:7400
+    QUORATE_CA_FILE: /run/secrets/ca.crt
+    QUORATE_TOKEN_FILE: /run/secrets/ops.token
+  # The image's health check has no TLS. This one is a string, because podman-compose appends an overlay's list instead of
+  # replacing it.
   healthcheck:
-    test: curl --noproxy '*' --fail --silent --output /dev/null http://127.0.0.1:7401/readyz
+    test: curl --noproxy '*' --fail --silent --output /dev/null --cacert /run/secrets/ca.crt https://127.0.0.1:7401/readyz
     interval: 5s
     timeout: 2s
     start_period: 1h
@@ -80,7 +89,8 @@ services:
     volumes:
       - ./prometheus:/etc/prometheus:ro
       - prometheus-data:/prometheus
-    secrets: [admin-token]
+    user: "65534:10001"
+    secrets: [ca.crt, monitor.token]
 
   grafana:
     image: grafana/grafana:12.1.0
@@ -114,7 +124,17 @@ volumes:
   prometheus-data:
 
 secrets:
-  cluster-secret:
-    file: ./cluster-secret
-  admin-token:
-    file: ./admin-token
+  secret:
+    file: ./credentials/secret
+  tokens:
+    file: ./credentials/tokens
+  ca.crt:
+    file: ./credentials/ca.crt
+  node.crt:
+    file: ./credentials/alpha.crt
+  node.key:
+    file: ./credentials/alpha.key
+  ops.token:
+    file: ./credentials/ops.token
+  monitor.token:
+    file: ./credentials/monitor.token

@@ -2,9 +2,6 @@
 # with `--all-buckets`. Create the secret quorate-backup as ../kubernetes-backup/cronjob.yaml shows, and run:
 #
 #   kubectl -n quorate apply -k packaging/kubernetes-archive
-#
-# With ../kubernetes-tls, change the endpoints to https://, mount the CA and a token with --read on the bucket, and name
-# them in QUORATE_CA_FILE and QUORATE_TOKEN_FILE.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -29,6 +26,7 @@ spec:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
+        fsGroup: 10001
         seccompProfile:
           type: RuntimeDefault
       containers:
@@ -43,6 +41,10 @@ spec:
           env:
             - name: QUORATE_ENDPOINTS
               value: quorate-0.quorate-peers:7400,quorate-1.quorate-peers:7400,quorate-2.quorate-peers:7400
+            - name: QUORATE_CA_FILE
+              value: /run/secrets/quorate/ca.crt
+            - name: QUORATE_TOKEN_FILE
+              value: /run/secrets/quorate/app.token
           ports:
             - name: metrics
               containerPort: 7409
@@ -57,3 +59,15 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: ["ALL"]
+          volumeMounts:
+            - name: credentials
+              mountPath: /run/secrets/quorate
+              readOnly: true
+      volumes:
+        - name: credentials
+          secret:
+            secretName: quorate-credentials
+            defaultMode: 0440
+            items:
+              - { key: ca.crt, path: ca.crt }
+              - { key: app.token, path: app.token }

@@ -3,9 +3,6 @@
 #   kubectl -n quorate create secret generic quorate-backup --from-literal=BACKUP_URL=s3://backups/shop \
 #     --from-literal=AWS_REGION=... --from-literal=AWS_ACCESS_KEY_ID=... --from-literal=AWS_SECRET_ACCESS_KEY=...
 #   kubectl -n quorate apply -k packaging/kubernetes-backup
-#
-# With ../kubernetes-tls, change the endpoints to https://, mount the CA and a token with --admin --read '*', and name
-# them in QUORATE_CA_FILE and QUORATE_TOKEN_FILE.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -55,8 +52,10 @@ spec:
                 # Not the service, because the command polls the node that takes the snapshot.
                 - name: QUORATE_ENDPOINTS
                   value: quorate-0.quorate-peers:7400,quorate-1.quorate-peers:7400,quorate-2.quorate-peers:7400
-                - name: QUORATE_ADMIN_TOKEN_FILE
-                  value: /run/secrets/quorate/admin-token
+                - name: QUORATE_CA_FILE
+                  value: /run/secrets/quorate/ca.crt
+                - name: QUORATE_TOKEN_FILE
+                  value: /run/secrets/quorate/ops.token
               resources:
                 requests:
                   cpu: 250m
@@ -72,16 +71,16 @@ spec:
                 # For a job that verifies or restores.
                 - name: tmp
                   mountPath: /tmp
-                - name: admin-token
+                - name: credentials
                   mountPath: /run/secrets/quorate
                   readOnly: true
           volumes:
             - name: tmp
               emptyDir: {}
-            - name: admin-token
+            - name: credentials
               secret:
-                secretName: quorate-secrets
+                secretName: quorate-credentials
                 defaultMode: 0440
                 items:
-                  - key: admin-token
-                    path: admin-token
+                  - { key: ca.crt, path: ca.crt }
+                  - { key: ops.token, path: ops.token }

@@ -1,5 +1,4 @@
-# Peer traffic is authenticated but not encrypted, so only the fleet's pods may reach the peer port. With several
-# regions, add the pod addresses of the others as an ipBlock.
+# Only the fleet's pods may reach the peer port. With several regions, add the pod addresses of the others as an ipBlock.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

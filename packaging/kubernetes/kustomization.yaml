@@ -1,13 +1,5 @@
-# A three-node Quorate cluster. Create the secret first:
-#
-#   kubectl create namespace quorate
-#   kubectl -n quorate create secret generic quorate-secrets \
-#     --from-literal=cluster-secret="$(head -c 32 /dev/urandom | base64)" \
-#     --from-literal=admin-token="$(head -c 32 /dev/urandom | base64)"
-#   kubectl -n quorate apply -k packaging/kubernetes
-#
-# Build the image from the Dockerfile, push it to your registry and name it in an overlay. docs/guides/packaging.md
-# explains the manifests and scaling. ../kubernetes-tls adds TLS and access tokens.
+# A three-node Quorate cluster with TLS and tokens. It needs the secret quorate-credentials, and an image in your
+# registry. docs/guides/packaging.md has the commands, and explains the manifests and scaling.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

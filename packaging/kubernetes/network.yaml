@@ -1,4 +1,4 @@
-# Peer traffic is authenticated but not encrypted, so only Quorate pods may reach the peer port.
+# Every port needs credentials. This policy also limits which pods can reach them.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -20,8 +20,7 @@ spec:
         # For commands that an operator runs in a pod.
         - port: client
         - port: redis
-    # The client and Redis ports have no authentication. Pods in other namespaces also need the label on their
-    # namespace.
+    # Pods in other namespaces also need the label on their namespace.
     - from:
         - podSelector:
             matchLabels:
@@ -35,6 +34,6 @@ spec:
       ports:
         - port: client
         - port: redis
-    # The admin port is protected by the admin token.
+    # For probes, Prometheus and operators.
     - ports:
         - port: admin

@@ -86,6 +86,13 @@ spec:
                   name: quorate-cluster
                   key: exists
                   optional: true
+            # For the commands that you run in a pod.
+            - name: QUORATE_ENDPOINTS
+              value: https://127.0.0.1:7400
+            - name: QUORATE_CA_FILE
+              value: /run/secrets/quorate/ca.crt
+            - name: QUORATE_TOKEN_FILE
+              value: /run/secrets/quorate/ops.token
           ports:
             - name: client
               containerPort: 7400
@@ -101,12 +108,14 @@ spec:
             httpGet:
               path: /livez
               port: admin
+              scheme: HTTPS
             periodSeconds: 5
             failureThreshold: 120
           livenessProbe:
             httpGet:
               path: /livez
               port: admin
+              scheme: HTTPS
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
@@ -117,6 +126,7 @@ spec:
             httpGet:
               path: /readyz?strict=true
               port: admin
+              scheme: HTTPS
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 5
@@ -156,7 +166,7 @@ spec:
             name: quorate-config
         - name: secrets
           secret:
-            secretName: quorate-secrets
+            secretName: quorate-credentials
             defaultMode: 0440
   volumeClaimTemplates:
     - metadata:

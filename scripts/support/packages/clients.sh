@@ -10,6 +10,16 @@ WRITERS=()
 
 request() { curl --silent --connect-timeout 5 --max-time 30 "${CREDENTIALS[@]}" "$@"; }
 
+# Makes requests use the files of `quorate credentials` in the directory $1.
+use_credentials() { CREDENTIALS=(--cacert "$1/ca.crt" --oauth2-bearer "$(cat "$1/ops.token")"); }
+
+# $1: URL of a node's client port.
+assert_strangers_are_refused() {
+  local CREDENTIALS=(--insecure)
+  prints '"unauthorized"' request "$1/v1/kv/orders/key"
+  prints '"unauthorized"' request -X POST "$1/v1/buckets/orders/purge"
+}
+
 # Prints the URL of the bucket `orders`, or $2, at the node $1. The timeout allows for emulated machines.
 bucket_url() { echo "$1/v1/kv/${2:-orders}/KEY?timeout=10s"; }
 

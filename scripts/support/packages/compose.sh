@@ -1,12 +1,11 @@
 # shellcheck shell=bash disable=SC2034
-# The Compose files under podman in a virtual machine, as their headers describe them.
+# The Compose file under podman in a virtual machine, as its header describes it.
 
 SERVICES=(alpha beta gamma)
 declare -A PUBLISHED_PORTS=([alpha]=7400 [beta]=7410 [gamma]=7420)
 
 section_compose() {
   need_image
-  need_package
   need_extended_image podman
   [ -e "$STORE/prometheus.tar" ] || build_prometheus_image
   isolate test_compose
@@ -21,7 +20,9 @@ install_podman() {
     'graphroot = "/var/lib/containers/storage"' >"$1/etc/containers/storage.conf"
   install /dev/stdin "$1/usr/local/bin/docker" <<'END'
 #!/bin/bash -e
-# Stands for `docker compose`. `up --build` uses the image that is already built, and returns when the nodes are healthy.
+# Stands for Docker. The image is already built, and `compose up --build` returns when the nodes are healthy.
+if [ "$1" != compose ]; then exec podman "$@"; fi
+if [ "${*: -1}" = build ]; then exit; fi
 if [ "${*: -2}" != 'up --build' ]; then exec python3 -m podman_compose "${@:2}"; fi
 docker "${@:1:$#-1}" --no-build --detach
 for name in alpha beta gamma; do timeout 300 sh -c "until podman healthcheck run quorate_${name}_1; do sleep 5; done"; done
@@ -53,7 +54,7 @@ start_podman() {
   make_disk images
   create_machines podman alpha
   power_on alpha "${IMAGE_DRIVE[@]}"
-  install_package alpha "$PACKAGE"
+  wait_until ssh alpha true
   # Containers inherit both files. The machines' names would hide the services, and the default name servers are public.
   run_on alpha <<<"sed -i /example.net/d /etc/hosts; hostname localhost; echo nameserver $GATEWAY >/etc/resolv.conf"
   ssh alpha mount --mkdir /dev/vdb /var/lib/containers/storage
@@ -73,17 +74,17 @@ podman() { run_on alpha <<<"podman ${*@Q}"; }
 
 wait_until_healthy() {
   local port
-  for port in "${PUBLISHED_PORTS[@]}"; do wait_until is_safe "http://127.0.0.1:$((port + 1))"; done
+  for port in "${PUBLISHED_PORTS[@]}"; do wait_until is_safe "https://127.0.0.1:$((port + 1))"; done
 }
 
 survive_container_faults() {
   local name
-  for name in "${SERVICES[@]}"; do start_writer "$name" "$(bucket_url "http://127.0.0.1:${PUBLISHED_PORTS[$name]}")"; done
+  for name in "${SERVICES[@]}"; do start_writer "$name" "$(bucket_url "https://127.0.0.1:${PUBLISHED_PORTS[$name]}")"; done
   wait_for_writes "${SERVICES[@]}"
 
   step "disconnecting gamma, and connecting it at a new address"
   podman network disconnect quorate_default quorate_gamma_1
-  wait_until prints 'gamma is down' request "http://127.0.0.1:7401/readyz"
+  wait_until prints 'gamma is down' request https://127.0.0.1:7401/readyz
   wait_for_writes alpha beta
   podman network connect --alias gamma quorate_default quorate_gamma_1
   wait_until_healthy
@@ -108,25 +109,19 @@ survive_container_faults() {
 
 test_compose() {
   start_podman
-  documented config/compose.yaml /dev/urandom | grep -v doctor | run_on alpha
+  documented config/compose.yaml 'credentials alpha' | run_on alpha
+  ssh alpha tar -c config/credentials | tar -x
+  use_credentials config/credentials
+  documented config/compose.yaml redis-cli | grep -v doctor | run_on alpha
   # While podman runs a health check, an emulated node can miss the timeout.
-  wait_until ssh alpha "$(documented config/compose.yaml /dev/urandom | grep doctor)"
+  wait_until ssh alpha "$(documented config/compose.yaml redis-cli | grep doctor) $SLOW_MACHINE"
+  assert_strangers_are_refused https://127.0.0.1:7400
   survive_container_faults
-  prints '^hello$' request http://127.0.0.1:7410/v1/kv/greetings/world
-  prints '^hello$' ssh alpha redis-cli -p 7423 GET greeting
+  prints '^hello$' request https://127.0.0.1:7410/v1/kv/greetings/world
+  prints '^hello$' ssh alpha REDISCLI_AUTH="$(cat config/credentials/app.token)" \
+    redis-cli -p 7423 --tls --cacert config/credentials/ca.crt GET greeting
   step "starting Prometheus"
   documented config/compose.yaml '--profile metrics' | run_on alpha
   wait_until prints ',"3"\]' request 'http://127.0.0.1:9090/api/v1/query?query=count(quorate_build_info)'
   prints QuorateBackupTooOld request http://127.0.0.1:9090/api/v1/rules
-  step "starting the nodes again with TLS"
-  docker compose -f config/compose.yaml --profile metrics down
-  documented config/compose.tls.yaml 'cert ca' | sed '/quorate put/,$d' | run_on alpha
-  # An emulated client cannot finish a TLS handshake within its connect timeout, so this command runs outside.
-  ssh alpha tar -c config/certs | tar -x
-  wait_until eval "$(documented config/compose.tls.yaml 'cert ca' | sed '/quorate put/,$!d')"
-  CREDENTIALS=(--cacert config/certs/ca.crt)
-  prints '^HTTP/[.12]+ 401' request --head https://127.0.0.1:7400/v1/kv/greetings/world
-  CREDENTIALS+=(--oauth2-bearer "$(cat config/certs/app.token)")
-  sed -i s/http:/https:/ beta.writes
-  verify_writes beta
 }

@@ -38,30 +38,35 @@ boot_machines() {
   for name in "${MACHINES[@]}"; do wait_for_clock "$name"; done
 }
 
+url_of() { echo "https://$1.example.net:$2"; }
+
 wait_until_all_safe() {
   local name
-  for name in "${MACHINES[@]}"; do wait_until is_safe "http://$name:7401"; done
+  for name in "${MACHINES[@]}"; do wait_until is_safe "$(url_of "$name" 7401)"; done
 }
 
 # Follows the deployment guide with the package $1, and starts a client on each node.
 deploy() {
   local guide=docs/guides/deploy.md name
-  documented "$guide" /dev/urandom | grep urandom | sh -e
+  follow "$guide" 'quorate credentials'
+  use_credentials credentials
   for name in "${MACHINES[@]}"; do
-    step "deploying $name"
+    step "installing $name"
     install_package "$name" "$1"
     prints '^inactive' ssh "$name" systemctl show quorate --value -p ActiveState
-    tar -c secret admin-token | ssh "$name" tar -x
-    documented "$guide" /dev/urandom | grep -v urandom | run_on "$name"
+  done
+  follow "$guide" 'tar -c'
+  for name in "${MACHINES[@]}"; do
+    step "starting $name"
     sed -n '/^\[cluster\]/,/^seeds/p' "$ROOT/$guide" |
-      sed -E "/^(name|advertise) /s/alpha/$name/; /^zone /s/\"a/\"${name:0:1}/; s/^#redis/redis/" |
+      sed -E "/^(name|advertise|tls\.\w+) /s/alpha/$name/; /^zone /s/\"a/\"${name:0:1}/; s/^#redis/redis/" |
       ssh "$name" 'cat >/etc/quorate/quorate.toml'
     documented "$guide" 'config check' | run_on "$name"
   done
   wait_until_all_safe
-  documented "$guide" 'quorate doctor' | run_on alpha
+  wait_until ssh alpha "$(documented "$guide" 'quorate doctor') $SLOW_MACHINE"
   follow "$guide" 'quorate status'
-  for name in "${MACHINES[@]}"; do start_writer "$name" "$(bucket_url "http://$name:7400")"; done
+  for name in "${MACHINES[@]}"; do start_writer "$name" "$(bucket_url "$(url_of "$name" 7400)")"; done
   wait_for_writes "${MACHINES[@]}"
 }
 
@@ -91,7 +96,7 @@ END
 
 # Uses what the sandbox of the unit could prevent.
 use_sandboxed_features() {
-  prints '^42$' redis-cli -h gamma EVAL 'return 6 * 7' 0
+  prints '^42$' env REDISCLI_AUTH="$(cat credentials/app.token)" redis-cli -h gamma --tls --cacert credentials/ca.crt EVAL 'return 6 * 7' 0
   run_on gamma <<'END'
 head -c 32 /dev/urandom | base64 >>/etc/quorate/secret
 systemctl reload quorate
@@ -129,7 +134,7 @@ ip route add unreachable 192.0.2.${HOST_NUMBERS[beta]}
 ip route add unreachable 192.0.2.${HOST_NUMBERS[gamma]}
 systemctl start --no-block quorate
 END
-  wait_until prints /var/lib/quorate-membership/membership request http://alpha:7401/readyz
+  wait_until prints /var/lib/quorate-membership/membership request "$(url_of alpha 7401)/readyz"
   ssh alpha ip route flush type unreachable
   wait_until_all_safe
   # A quorum read would succeed even if the new replica were empty.
@@ -158,6 +163,7 @@ END
 test_debian() {
   boot_machines
   deploy "$PACKAGE"
+  assert_strangers_are_refused "$(url_of alpha 7400)"
   step "starting the backup timer and a follower"
   start_backups
   step "running a script, a reload, a rolling restart and a snapshot to another disk"
@@ -191,7 +197,7 @@ upgrade_machine() {
   wait_until_all_safe
 }
 
-runs_version() { prints "^quorate_build_info.*\"$2\"" request --oauth2-bearer "$(cat admin-token)" "http://$1:7401/metrics"; }
+runs_version() { prints "^quorate_build_info.*\"$2\"" request "$(url_of "$1" 7401)/metrics"; }
 
 test_upgrade() {
   local name other=gamma

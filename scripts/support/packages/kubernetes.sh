@@ -32,7 +32,7 @@ ENV LD_LIBRARY_PATH=/usr/local/bin
 END
 )
 
-admin_in_pod() { kubectl exec quorate-0 -- quorate "$@" --admin-token-file /run/secrets/quorate/admin-token; }
+admin_in_pod() { kubectl exec quorate-0 -- quorate "$@" --timeout 20s; }
 
 allows_evictions() { prints "^$1\$" kubectl get pdb -o 'jsonpath={..status.disruptionsAllowed}'; }
 
@@ -46,7 +46,8 @@ lose_volume() {
   prints 'wiped, restored or replaced' kubectl logs quorate-0
   # A quorum read would succeed even if the new replica were empty.
   address=$(kubectl get pod quorate-0 -o 'jsonpath={.status.podIP}')
-  sed -i "s|//[^:]*|//$address|; s|\$|\&r=1|" rebuilt.writes
+  local CREDENTIALS=("${CREDENTIALS[@]}" --connect-to "::$address:")
+  sed -i 's|$|\&r=1|' rebuilt.writes
   verify_writes rebuilt
 }
 
@@ -69,15 +70,6 @@ start_backup_pods() {
   kubectl wait --for condition=Complete --timeout 5m job/first-backup
 }
 
-test_tls_overlay() {
-  local address
-  kubectl delete "$WORKLOAD" --cascade=foreground
-  change follow packaging/kubernetes-tls/kustomization.yaml 'cert ca'
-  address=$(kubectl get service quorate -o 'jsonpath={.spec.clusterIP}')
-  CREDENTIALS=(--cacert certs/ca.crt --oauth2-bearer "$(cat app.token)" --resolve "quorate.quorate.svc:7400:$address")
-  wait_until prints '^1$' request https://quorate.quorate.svc:7400/v1/kv/orders/last-write
-}
-
 test_stateful_set() {
   WORKLOAD=statefulset/quorate
   PODS=app.kubernetes.io/component=node
@@ -89,7 +81,10 @@ test_stateful_set() {
   step "bootstrapping"
   change follow docs/guides/packaging.md 'create namespace'
   follow docs/guides/packaging.md 'create configmap'
-  start_writer client "$(bucket_url http://quorate.quorate.svc.cluster.local:7400)"
+  use_credentials credentials
+  start_writer client "$(bucket_url https://quorate.quorate.svc.cluster.local:7400)"
+  wait_for_writes client
+  assert_strangers_are_refused https://quorate.quorate.svc.cluster.local:7400
   step "rolling out an update"
   without_failures client change kubectl set env "$WORKLOAD" QUORATE_NODE__MEMORY=900MiB
   step "draining a worker"
@@ -107,11 +102,8 @@ test_stateful_set() {
   wait_until admin_in_pod doctor
   step "restoring the follower's archive"
   # shellcheck disable=SC2046
-  restore_archive kubectl exec quorate-1 -- env $(backup_settings) \
-    QUORATE_ADMIN_TOKEN_FILE=/run/secrets/quorate/admin-token quorate
+  restore_archive kubectl exec quorate-1 -- env $(backup_settings) quorate
   verify_writes client restored
-  step "starting all pods again with TLS"
-  test_tls_overlay
 }
 
 # Kills one instance, which its kubelet restarts without data at the same address.

@@ -1,6 +1,10 @@
 # shellcheck shell=bash
 # Follows the guides, and waits for the results.
 
+# An emulated command needs seconds for its first TLS handshake.
+# shellcheck disable=SC2034
+SLOW_MACHINE='--timeout 20s'
+
 step() { say "[$SECONDS s] $*"; }
 
 # Prints the first indented block with the text $2 in the file $1, which is a guide or has a header comment.
