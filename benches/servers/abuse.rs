@@ -100,7 +100,7 @@ impl LoadStats {
 /// Sends a PUT and returns its status and `Retry-After` delay, or `None` if the connection failed.
 async fn put(stream: &mut TcpStream, key: &str) -> Option<(u16, Duration)> {
     let request =
-        format!("PUT /v1/kv/abuse/{key}?w=quorum HTTP/1.1\r\nhost: x\r\ncontent-length: 100\r\n\r\n{:0100}", 7);
+        format!("PUT /v1/kv/abuse/{key}?w=quorum HTTP/1.1\r\nhost: localhost\r\ncontent-length: 100\r\n\r\n{:0100}", 7);
     stream.write_all(request.as_bytes()).await.ok()?;
     let mut answer = [0; 4096];
     let mut read = 0;

@@ -286,7 +286,7 @@ fn client_connections_cannot_exhaust_file_descriptors() {
     let _server = Process::start(limited, "serves on");
     let put = |key: usize| {
         let mut stream = TcpStream::connect(listen(0)).unwrap();
-        let request = format!("PUT /v1/kv/b/{key} HTTP/1.1\r\nhost: x\r\ncontent-length: 1\r\n\r\nv");
+        let request = format!("PUT /v1/kv/b/{key} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n\r\nv");
         stream.write_all(request.as_bytes()).unwrap();
         let mut answer = [0; 12];
         stream.read_exact(&mut answer).unwrap();

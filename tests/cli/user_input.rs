@@ -18,7 +18,7 @@ fn run(code: i32, base: u16, line: &str) -> Output {
 /// Sends a request, checks that the response has the status and text, and returns it. `head` has headers after `|`.
 fn expect_http(port: u16, head: &str, body: &str, status: u16, text: &str) -> String {
     let length = if head.contains("chunked") { String::new() } else { format!("content-length: {}|", body.len()) };
-    let lines = format!("{head}|host: x|connection: close|{length}|").replacen('|', " HTTP/1.1|", 1);
+    let lines = format!("{head}|host: localhost|connection: close|{length}|").replacen('|', " HTTP/1.1|", 1);
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.write_all((lines.replace('|', "\r\n") + body).as_bytes()).unwrap();
     let response = std::io::read_to_string(stream).unwrap();

@@ -82,12 +82,12 @@ async fn count(stream: &mut TcpStream, request: impl Fn(usize) -> String) -> usi
 
 fn put(bucket: &str, key: usize, headers: &str) -> String {
     format!(
-        "PUT /v1/kv/{bucket}/{key}?timeout=30s HTTP/1.1\r\nHost: x\r\n{headers}Content-Length: 100\r\n\r\n{key:0100}"
+        "PUT /v1/kv/{bucket}/{key}?timeout=30s HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: 100\r\n\r\n{key:0100}"
     )
 }
 
 fn get(bucket: &str, key: usize, options: &str) -> String {
-    format!("GET /v1/kv/{bucket}/{key}?timeout=30s{options} HTTP/1.1\r\nHost: x\r\n\r\n")
+    format!("GET /v1/kv/{bucket}/{key}?timeout=30s{options} HTTP/1.1\r\nHost: localhost\r\n\r\n")
 }
 
 /// Fills the record cache of every replica first, because the coordinator may pick other replicas than last time.

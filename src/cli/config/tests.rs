@@ -262,7 +262,7 @@ fn range_errors_name_key_value_source_and_valid_range() {
         ("NODE__BOOTSTRAP_EXPECT", "2", "node.bootstrap_expect: must be 1 to the number of node.seeds (0), got 2"),
         ("NODE__ADMIN_LISTEN", "127.0.0.1:7400", "node.admin_listen: must differ from node.client_listen"),
         ("NODE__REDIS_LISTEN", "127.0.0.1:7400", "node.redis_listen: must differ from node.client_listen"),
-        ("NODE__REDIS_LISTEN", "0.0.0.0:6379", "node.redis_listen: 0.0.0.0:6379 is not a loopback address"),
+        ("NODE__REDIS_LISTEN", "0.0.0.0:6379", "node.access.tokens_file: is required"),
         ("NODE__REDIS__DATABASES", "sessions", "node.redis.databases: must be N=BUCKET"),
         ("NODE__REDIS__DATABASES", "1=a,1=b", "node.redis.databases: names database 1 twice"),
         ("NODE__PEER_LISTEN", "127.0.0.1:7401", "node.peer_listen: must differ from node.admin_listen"),
@@ -289,19 +289,19 @@ fn resolve(pairs: &[(&str, &str)]) -> Result<ResolvedSettings, String> {
 const SECRET_VARIABLE: (&str, &str) = ("QUORATE_CLUSTER__SECRET", "sixteen bytes at least");
 
 #[test]
-fn non_loopback_listener_requires_secret() {
+fn non_loopback_listener_requires_credentials() {
     assert!(resolve(&[]).is_ok());
     assert!(resolve(&[("QUORATE_NODE__CLIENT_LISTEN", "[::1]:7400")]).is_ok());
-    for key in ["QUORATE_NODE__CLIENT_LISTEN", "QUORATE_NODE__PEER_LISTEN", "QUORATE_NODE__ADMIN_LISTEN"] {
+    for (key, missing) in [
+        ("QUORATE_NODE__CLIENT_LISTEN", "node.access.tokens_file"),
+        ("QUORATE_NODE__ADMIN_LISTEN", "node.admin_token_file"),
+        ("QUORATE_NODE__PEER_LISTEN", "cluster.secret_file"),
+    ] {
         let outside = (key, "10.0.0.1:7402");
         let error = resolve(&[outside]).unwrap_err();
-        assert!(error.contains("without a cluster secret") && error.contains("--insecure"), "{error}");
+        assert!(error.starts_with(&format!("{key}: {missing}: is required")), "{error}");
         assert!(resolve(&[outside, ("QUORATE_NODE__INSECURE", "true")]).is_ok());
-        let secret = resolve(&[outside, SECRET_VARIABLE]);
-        match key {
-            "QUORATE_NODE__ADMIN_LISTEN" => assert!(secret.unwrap_err().contains("node.admin_token_file")),
-            _ => assert!(secret.is_ok()),
-        }
+        assert_eq!(resolve(&[outside, SECRET_VARIABLE]).is_ok(), missing == "cluster.secret_file");
     }
     let short = resolve(&[("QUORATE_CLUSTER__SECRET", "short")]).unwrap_err();
     assert!(short.contains("at least 16 bytes"), "{short}");
@@ -344,7 +344,7 @@ fn advertised_addresses_derive_from_listeners() {
     };
     let actual = addresses(resolve(&[]).unwrap());
     assert_eq!(actual, ("127.0.0.1:7402".into(), "127.0.0.1:7400".into()));
-    let wildcard = [SECRET_VARIABLE, ("QUORATE_NODE__PEER_LISTEN", "0.0.0.0:7402")];
+    let wildcard = [("QUORATE_NODE__INSECURE", "true"), ("QUORATE_NODE__PEER_LISTEN", "0.0.0.0:7402")];
     assert!(resolve(&wildcard).unwrap_err().contains("node.advertise: must be given"));
     let mut advertised = wildcard.to_vec();
     advertised.push(("QUORATE_NODE__ADVERTISE", "alpha.example.net:7402"));

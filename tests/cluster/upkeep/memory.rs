@@ -65,7 +65,7 @@ fn peak_mib(server: &Server) -> u64 {
 }
 
 fn request(method: &str, target: &str, headers: &str, body: &str) -> String {
-    format!("{method} {target} HTTP/1.1\r\nhost: node\r\ncontent-length: {}\r\n{headers}\r\n{body}", body.len())
+    format!("{method} {target} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n{headers}\r\n{body}", body.len())
 }
 
 fn get(bucket: &str, key: u64) -> String {

@@ -129,7 +129,7 @@ async fn half_closed_connection_gets_its_response() {
     for key in 0..20 {
         let (mut socket, mut response) = (TcpStream::connect(servers[0].client_address()).unwrap(), String::new());
         socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-        write!(socket, "PUT /v1/kv/b/{key} HTTP/1.1\r\nHost: node\r\nContent-Length: 1\r\n\r\nv").unwrap();
+        write!(socket, "PUT /v1/kv/b/{key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv").unwrap();
         socket.shutdown(Shutdown::Write).unwrap();
         socket.read_to_string(&mut response).unwrap();
         assert!(response.starts_with("HTTP/1.1 20"), "{response:?}");
