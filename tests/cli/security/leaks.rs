@@ -20,7 +20,7 @@ fn data_snapshots_and_restores_are_private_also_after_an_earlier_release() {
     site.run("umask 022; mkdir shared; touch shared/foreign");
     let mut site = site.start();
     site.run("quorate put b k v --timeout 20s; quorate snapshot create --name monday --timeout 20s");
-    site.run("umask 022; quorate restore --from shared/monday --data-dir restored --name copy");
+    site.run("umask 022; quorate restore shared/monday --data-dir restored --as vm");
     assert_eq!(reachable_files(&site, "n1 shared restored"), "shared/foreign\n");
 
     site.nodes[0].terminate();
