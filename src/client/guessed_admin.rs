@@ -57,6 +57,6 @@ pub(super) async fn confirm(client: &Inner, admin: &Url) -> Result<(), Failure> 
         return Ok(());
     }
     let detail =
-        format!("{endpoint} does not confirm that {admin} is its admin address; give that address with --admin");
-    Err(Failure::NotSent(Error::refused(ErrorCode::Unreachable, detail)))
+        format!("{endpoint} does not confirm that {admin} is its admin address; give the right one with --admin");
+    Err(Failure::NotSent(Error::refused(ErrorCode::Unexpected, detail)))
 }

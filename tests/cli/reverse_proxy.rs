@@ -105,10 +105,10 @@ impl Proxy {
         Self::start(&recipe().replace("127.0.0.1:7400", first).replace("127.0.0.1:7410", second))
     }
 
-    /// Starts nginx with its own defaults.
+    /// Starts nginx with its own defaults. It sends the upstream's name as the host.
     fn with_defaults(first: &str, second: &str) -> Self {
-        let server = "server { listen 127.0.0.1:8080; location /db/ { proxy_pass http://nodes/; } }";
-        Self::start(&format!("upstream nodes {{ server {first}; server {second}; }} {server}"))
+        let server = "server { listen 127.0.0.1:8080; location /db/ { proxy_pass http://localhost/; } }";
+        Self::start(&format!("upstream localhost {{ server {first}; server {second}; }} {server}"))
     }
 
     fn start(block: &str) -> Self {

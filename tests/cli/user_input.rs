@@ -181,6 +181,7 @@ fn a_secret_in_place_of_its_file_is_never_printed() {
         ("QUORATE_NODE__TLS__CERT_FILE", "certs/node.crt"),
         ("QUORATE_NODE__TLS__KEY_FILE", "certs/node.key"),
         ("QUORATE_NODE__TLS__CA_FILE", "certs/ca.crt"),
+        ("QUORATE_NODE__INSECURE", "true"),
     ];
     let reference = include_str!("../../docs/reference/config.md");
     let settings: Vec<&str> =

@@ -26,12 +26,14 @@ use object_store::{
     Error as StoreError, GetOptions, GetRange, GetResult, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
 };
 
+use super::archive::ARCHIVE;
 use super::error::{MAX_MANIFEST_BYTES, ManifestError};
 use super::manifest::is_hex;
 use super::{BackupError, Location, Manifest, s3};
 use crate::kv::admin::backups::SnapshotFile;
 use crate::platform::env::{Deadline, Env};
 use crate::platform::storage::directories::with_path;
+use crate::platform::storage::privacy;
 use crate::protocol::snapshot::is_valid_name;
 
 const COMPLETE: &str = "backups";
@@ -128,11 +130,15 @@ impl Repository {
         Self::connect(location, retry_for)
     }
 
-    /// Like [`Repository::open`], but creates missing directories, which only this user can read.
+    /// Like [`Repository::open`], but creates missing directories, and keeps other users out of its own.
     pub(crate) async fn open_or_create(location: Location, retry_for: Duration) -> Result<Self, BackupError> {
-        if let Location::Directory(path) = &location {
-            let created = DirBuilder::new().recursive(true).mode(0o700).create(path.join(FILES));
-            created.map_err(|error| BackupError::Store { location: location.to_string(), cause: error.to_string() })?;
+        if let Location::Directory(root) = &location {
+            for path in [FILES, ARCHIVE, COMPLETE, SPARES, UNFINISHED].map(|name| root.join(name)) {
+                let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
+                created
+                    .map_err(|error| BackupError::Store { location: location.to_string(), cause: error.to_string() })?;
+                privacy::restrict(&path);
+            }
         }
         Self::open(location, retry_for).await
     }

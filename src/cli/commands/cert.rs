@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, value_parser};
@@ -12,13 +13,16 @@ use rustls::CertificateError;
 use rustls::pki_types::{CertificateDer, ServerName};
 use time::{Duration, OffsetDateTime};
 use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::GeneralName;
 
 use crate::cli::support::output::{Exit, Failure, note};
 use crate::cli::support::staged_file::{StagedFile, write_failure};
 use crate::platform::env::Env;
+use crate::platform::security::TlsOptions;
 use crate::platform::security::file::FileError;
+use crate::platform::security::policy::InvalidSetting;
 use crate::platform::security::tls::error::TlsError;
-use crate::platform::security::tls::identity::verify_issued;
+use crate::platform::security::tls::identity::{Identity, verify_issued};
 use crate::platform::security::tls::pem;
 
 pub(super) const CERT: &str = "\
@@ -41,7 +45,7 @@ it passes the checks that a node would make.
 
 Examples:
   quorate cert node alpha --host alpha.example.net,10.0.0.5
-  quorate cert node alpha --host alpha.example.net --force";
+  quorate cert node alpha --force";
 
 const CA_NAME: &str = "ca";
 const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
@@ -83,7 +87,7 @@ struct NodeCertArgs {
     /// Validity in days.
     #[arg(long, value_name = "N", default_value_t = NODE_DAYS, value_parser = value_parser!(i64).range(1..=MAX_DAYS))]
     days: i64,
-    /// Replace the node's existing certificate and key.
+    /// Replace the node's existing certificate and key. Without --host, the certificate keeps its names.
     #[arg(long)]
     force: bool,
 }
@@ -94,6 +98,9 @@ pub(super) struct InvalidHost;
 
 pub(super) fn parse_host(text: &str) -> Result<String, InvalidHost> {
     let host = text.trim().trim_matches(['[', ']']).trim_end_matches('.');
+    if let Ok(address) = host.parse::<IpAddr>() {
+        return Ok(address.to_string());
+    }
     ServerName::try_from(host.strip_prefix("*.").unwrap_or(host)).map(|_| host.to_owned()).map_err(|_| InvalidHost)
 }
 
@@ -112,33 +119,43 @@ pub(super) fn cert(args: &CertArgs) -> Result<(), Failure> {
 
 /// Creates the CA and a certificate for each name, unless it exists. Each is also valid for `hosts`.
 pub(super) fn create_missing(dir: &Path, names: &[String], hosts: &[String]) -> Result<(), Failure> {
-    if !PemFiles::new(dir, CA_NAME).certificate.exists() {
+    let ca = PemFiles::new(dir, CA_NAME).certificate;
+    if !ca.exists() {
+        let mut paths = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+        if let Some(path) = paths.find(|path| path.extension().is_some_and(|extension| extension == "crt")) {
+            let text = format!("{} exists, but its CA {} does not", path.display(), ca.display());
+            return Err(Failure::general(text, "put ca.crt and ca.key back, or use another --dir for a new CA"));
+        }
         create_ca(dir, CA_DAYS)?;
     }
+
     for name in names {
-        let certificate = PemFiles::new(dir, name).certificate;
-        if certificate.exists() && !name.eq_ignore_ascii_case(CA_NAME) {
-            note(&format!("kept {}; to change or renew it, use `quorate cert node --force`", certificate.display()));
-        } else {
-            create_node(
-                dir,
-                &NodeCertArgs { name: name.clone(), hosts: hosts.to_vec(), days: NODE_DAYS, force: false },
-            )?;
+        let files = PemFiles::new(dir, name);
+        if !files.certificate.exists() || name.eq_ignore_ascii_case(CA_NAME) {
+            let args = NodeCertArgs { name: name.clone(), hosts: hosts.to_vec(), days: NODE_DAYS, force: false };
+            create_node(dir, &args)?;
+            continue;
         }
+        files.check(&ca, hosts).map_err(|problem| {
+            let text = format!("cannot keep {}: {problem}", files.certificate.display());
+            Failure::general(text, "remove it and its key, and run this command again")
+        })?;
+        note(&format!("kept {}", files.certificate.display()));
     }
     Ok(())
 }
 
 fn create_ca(dir: &Path, days: i64) -> Result<(), Failure> {
+    std::fs::create_dir_all(dir).map_err(|error| write_failure(dir, &error))?;
     let files = PemFiles::new(dir, CA_NAME);
+    let staged = files.stage()?;
     files.ensure_absent("create the new CA in another --dir")?;
     // A distinct name lets two CAs share a CA file during a rotation.
     let mut params = parameters(&format!("Quorate CA {:08x}", Env::real().entropy.u64() >> 32), Vec::new(), days)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let key = KeyPair::generate()?;
-    std::fs::create_dir_all(dir).map_err(|error| write_failure(dir, &error))?;
-    files.write(&params.self_signed(&key)?, &key, days)
+    files.write(staged, &params.self_signed(&key)?, &key, days)
 }
 
 fn create_node(dir: &Path, args: &NodeCertArgs) -> Result<(), Failure> {
@@ -153,11 +170,13 @@ fn create_node(dir: &Path, args: &NodeCertArgs) -> Result<(), Failure> {
     std::fs::metadata(&ca_files.key).map_err(|error| unusable(&format!("{}: {error}", ca_files.key.display())))?;
     let (issuer, ca) = ca_files.read_issuer().map_err(|error| unusable(&error))?;
     let files = PemFiles::new(dir, &args.name);
+    let staged = files.stage()?;
     if !args.force {
-        files.ensure_absent("add --force to renew the certificate")?;
+        files.ensure_absent("to replace it, run `quorate cert node` with --force")?;
     }
+    let others = if args.hosts.is_empty() { files.hosts() } else { args.hosts.clone() };
     let hosts: BTreeSet<String> =
-        args.hosts.iter().chain([&args.name]).cloned().chain(LOOPBACK_HOSTS.map(String::from)).collect();
+        others.into_iter().chain([args.name.clone()]).chain(LOOPBACK_HOSTS.map(String::from)).collect();
     let mut params = parameters(&args.name, hosts.into_iter().collect(), args.days)?;
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -176,7 +195,7 @@ fn create_node(dir: &Path, args: &NodeCertArgs) -> Result<(), Failure> {
         let next = "issue it with your CA's own tools, or create a CA with `quorate cert ca` in another --dir";
         Failure::general(format!("nodes would reject the certificate, so it was not written: {cause}"), next)
     })?;
-    files.write(&certificate, &key, args.days)
+    files.write(staged, &certificate, &key, args.days)
 }
 
 /// Checks what a node does not check in a trusted CA, but clients such as curl do.
@@ -197,6 +216,15 @@ fn parameters(name: &str, hosts: Vec<String>, days: i64) -> Result<CertificatePa
     params.not_before = now - Duration::HOUR;
     params.not_after = now + Duration::days(days);
     Ok(params)
+}
+
+/// The reason why an existing certificate must be replaced.
+#[derive(Debug, thiserror::Error)]
+enum Unusable {
+    #[error("a node would report {}: {}", .0.setting, .0.problem)]
+    Rejected(InvalidSetting),
+    #[error("it is not valid for {0}")]
+    LacksHost(String),
 }
 
 /// The paths of a certificate and its key.
@@ -230,9 +258,42 @@ impl PemFiles {
         Ok((issuer, der.clone()))
     }
 
-    fn write(&self, certificate: &rcgen::Certificate, key: &KeyPair, days: i64) -> Result<(), Failure> {
-        let public = StagedFile::create(&self.certificate, 0o644)?;
-        let private = StagedFile::create(&self.key, 0o600)?;
+    /// Returns the names and addresses in the certificate, if it can be read.
+    fn hosts(&self) -> Vec<String> {
+        let chain = pem::certificates(&self.certificate).unwrap_or_default();
+        let leaf = chain.first().and_then(|der| x509_parser::parse_x509_certificate(der).ok());
+        let names = leaf.as_ref().and_then(|(_, leaf)| leaf.subject_alternative_name().ok()?);
+        let text = |name: &GeneralName<'_>| match *name {
+            GeneralName::DNSName(name) => Some(name.to_owned()),
+            GeneralName::IPAddress(&[a, b, c, d]) => Some(IpAddr::from([a, b, c, d]).to_string()),
+            GeneralName::IPAddress(bytes) => Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_string()),
+            _ => None,
+        };
+        names.iter().flat_map(|names| &names.value.general_names).filter_map(text).collect()
+    }
+
+    /// Checks that a node would start with these files, and that the certificate has all `hosts`.
+    fn check(&self, ca: &Path, hosts: &[String]) -> Result<(), Unusable> {
+        let [cert_file, key_file, ca_file] = [&self.certificate, &self.key, ca].map(|path| Some(path.to_owned()));
+        let options = TlsOptions { cert_file, key_file, ca_file, ..TlsOptions::default() };
+        Identity::load(&options, None).map_err(Unusable::Rejected)?;
+        let own = self.hosts();
+        let missing = hosts.iter().find(|host| !own.iter().any(|own| own.eq_ignore_ascii_case(host)));
+        missing.map_or(Ok(()), |host| Err(Unusable::LacksHost(host.clone())))
+    }
+
+    /// Keeps other commands from changing the certificate and the key.
+    fn stage(&self) -> Result<[StagedFile; 2], Failure> {
+        Ok([StagedFile::create(&self.certificate, 0o644)?, StagedFile::create(&self.key, 0o600)?])
+    }
+
+    fn write(
+        &self,
+        [public, private]: [StagedFile; 2],
+        certificate: &rcgen::Certificate,
+        key: &KeyPair,
+        days: i64,
+    ) -> Result<(), Failure> {
         private.commit(&key.serialize_pem())?;
         public.commit(&certificate.pem())?;
         let unit = if days == 1 { "day" } else { "days" };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -48,7 +48,7 @@ Examples:
   quorate token revoke shop --file tokens";
 
 /// Mode of a new token file. It holds no secrets, and the node may run as another user.
-const FILE_MODE: u32 = 0o644;
+pub(super) const FILE_MODE: u32 = 0o644;
 const RELOAD_ADVICE: &str = "to apply this, copy the file to every node and send them SIGHUP";
 
 #[derive(Args, Debug)]
@@ -185,8 +185,17 @@ fn create(
     if grants.is_empty() {
         return Err(Failure::usage("a token needs a right", "add --read, --write, --manage, --monitor or --admin"));
     }
+    let (secret, token) = generate(name, grants)?;
+    let token = token.with_max_rate(max_rate).with_expiry(expiry);
+    let staged = StagedFile::create(&file.path, FILE_MODE)?;
+    let (text, tokens) = if file.path.exists() { file.read()? } else { Default::default() };
+    if tokens.iter().any(|token| token.name == name) {
+        let next = "choose another name, or first remove it with `quorate token revoke`";
+        return Err(Failure::general(format!("a token named {name} already exists"), next));
+    }
     // Printed first, so that a failure cannot leave a token whose secret is lost.
-    add(&file.path, name, grants, max_rate, expiry, |secret| print(format!("{secret}\n")))?;
+    print(format!("{secret}\n"))?;
+    staged.commit(&format!("{text}{token}\n"))?;
     note(&format!("created token {name}, which cannot be shown again; {RELOAD_ADVICE}"));
     if let Some(expiry) = expiry {
         note(&format!("it expires at {expiry}"));
@@ -194,29 +203,12 @@ fn create(
     Ok(())
 }
 
-/// Adds a token to the file at `path`, once `deliver` has passed its secret on.
-pub(super) fn add(
-    path: &Path,
-    name: &str,
-    grants: BTreeSet<Grant>,
-    max_rate: Option<NonZeroU64>,
-    expiry: Option<Expiry>,
-    deliver: impl FnOnce(&str) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    let file = TokenFile { path: path.to_owned() };
+/// Returns a new token's secret, and its entry for the token file.
+pub(super) fn generate(name: &str, grants: BTreeSet<Grant>) -> Result<(String, Token), Failure> {
     let secret = format!("{SECRET_PREFIX}{}", random_text()?);
     let token = Token::new(name, blake3::hash(secret.as_bytes()), grants)
-        .map_err(|error| Failure::usage(error.to_string(), "use a name such as `shop`"))?
-        .with_max_rate(max_rate)
-        .with_expiry(expiry);
-    let staged = StagedFile::create(&file.path, FILE_MODE)?;
-    let (text, tokens) = if file.path.exists() { file.read()? } else { Default::default() };
-    if tokens.iter().any(|token| token.name == name) {
-        let next = "choose another name, or first remove it with `quorate token revoke`";
-        return Err(Failure::general(format!("a token named {name} already exists"), next));
-    }
-    deliver(&secret)?;
-    staged.commit(&format!("{text}{token}\n"))
+        .map_err(|error| Failure::usage(error.to_string(), "use a name such as `shop`"))?;
+    Ok((secret, token))
 }
 
 /// Returns 256 random bits as text.

@@ -15,7 +15,7 @@ use crate::node::SampleRate;
 use crate::protocol::quorum::Level;
 
 /// Client URL of a node with the default configuration.
-const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:7400";
+pub(super) const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:7400";
 
 /// Connection and output options shared by the client commands.
 #[derive(Args, Debug, Clone)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 use serde::Serialize;
 
-use super::args::{AdminArgs, ConnectionArgs};
+use super::args::{AdminArgs, ConnectionArgs, DEFAULT_ENDPOINT};
 use super::credentials::unreadable_token;
 use super::output::{Exit, Failure, shorten_error, warn};
 use super::text_file;
@@ -83,6 +83,14 @@ fn guess_could_leak(args: &AdminArgs) -> bool {
     let has_own_ca =
         credentials.ca_file.is_some() && endpoints.iter().all(|url| credentials.url(url).starts_with("https:"));
     (credentials.token_file.is_some() || args.admin_token_file.is_some()) && !has_own_ca
+}
+
+/// Returns whether `--admin` names other nodes than the default endpoint, where any process may then listen.
+pub(crate) fn has_unrelated_default_endpoint(args: &AdminArgs) -> bool {
+    let is_default_admin = |url: &String| Some(parse::endpoint(url)) == admin_url(DEFAULT_ENDPOINT);
+    args.connection.endpoints == [DEFAULT_ENDPOINT]
+        && !args.admin.is_empty()
+        && !args.admin.iter().any(is_default_admin)
 }
 
 /// Returns the given admin addresses, or else those of the endpoints.

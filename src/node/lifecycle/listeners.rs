@@ -13,7 +13,7 @@ use crate::node::admin::backups::BackupRequests;
 use crate::node::admin::view::report_of;
 use crate::node::{Node, NodeServices, StartError};
 use crate::protocol::types::Setting;
-use crate::protocol::types::address::host_of;
+use crate::protocol::types::address::{host_of, is_loopback};
 use crate::protocol::types::sync::Mutex;
 use crate::server::http::{
     AdminToken, Api, ListenAddresses, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve,
@@ -228,14 +228,16 @@ fn admin_limits(limits: ServeLimits) -> ServeLimits {
     ServeLimits { max_connections: MAX_ADMIN_CONNECTIONS, head_time, ..limits }
 }
 
-/// Returns the address under which others reach the admin listener. That is unknown if the `advertised` client address has
-/// another port than the listener, as when a container's ports are published under other numbers.
+/// Returns the address under which others reach the admin listener. There is none if only the admin listener is on loopback.
+/// It is unknown if the `advertised` client address has another port than the listener, as when a container's ports are
+/// published under other numbers.
 fn admin_address(advertised: &str, client: Option<SocketAddr>, admin: SocketAddr) -> Option<String> {
     let (host, port) = advertised.rsplit_once(':')?;
     let ip = admin.ip();
-    // Another machine must not be sent to its own loopback.
-    let has_own_host = |client: SocketAddr| ip != client.ip() && (!ip.is_loopback() || client.ip().is_loopback());
-    if !ip.is_unspecified() && client.is_some_and(has_own_host) {
+    if ip.is_loopback() && !is_loopback(advertised) {
+        return None;
+    }
+    if !ip.is_unspecified() && client.is_none_or(|client| ip != client.ip()) {
         return Some(admin.to_string());
     }
     client.is_none_or(|client| port.parse() == Ok(client.port())).then(|| format!("{host}:{}", admin.port()))
@@ -274,4 +276,26 @@ pub(super) async fn stop_serving(services: &NodeServices, drain: Duration) {
     }
     listeners.stop.cancel();
     listeners.tasks.wait().await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reported_admin_address_is_one_on_which_the_node_listens() {
+        for (advertised, client, admin, expected) in [
+            ("alpha:7400", Some("0.0.0.0:7400"), "0.0.0.0:7401", Some("alpha:7401")),
+            ("alpha:7400", Some("10.0.0.1:7400"), "10.0.0.1:7401", Some("alpha:7401")),
+            ("alpha:7400", Some("0.0.0.0:7400"), "10.9.0.1:7401", Some("10.9.0.1:7401")),
+            ("alpha:7400", None, "10.9.0.1:7401", Some("10.9.0.1:7401")),
+            ("localhost:7400", Some("127.0.0.1:7400"), "127.0.0.1:7401", Some("localhost:7401")),
+            ("alpha:7400", Some("0.0.0.0:7400"), "127.0.0.1:7401", None),
+            ("alpha:7400", None, "127.0.0.1:7401", None),
+            ("alpha:17400", Some("0.0.0.0:7400"), "0.0.0.0:7401", None),
+        ] {
+            let reported = admin_address(advertised, client.map(|text| text.parse().unwrap()), admin.parse().unwrap());
+            assert_eq!(reported.as_deref(), expected, "{advertised} {client:?} {admin}");
+        }
+    }
 }

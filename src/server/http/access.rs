@@ -45,13 +45,7 @@ impl Request for HttpRequest<'_> {
     }
 
     fn logged_path(&self) -> &str {
-        let path = self.0.uri.path();
-        let has_key =
-            ["/v1/kv/", "/v1/owners/", "/v1/replicas/", "/nodes/"].iter().any(|start| path.starts_with(start));
-        match path.match_indices('/').nth(3) {
-            Some((at, _)) if has_key => &path[..at],
-            _ => path,
-        }
+        without_key(self.0.uri.path())
     }
 
     fn refusal(denial: Denial) -> Problem {
@@ -70,8 +64,45 @@ impl Request for HttpRequest<'_> {
     }
 }
 
+/// Returns the part of a path that cannot hold a key. A client or proxy may have sent one to a path that is no route.
+fn without_key(path: &str) -> &str {
+    let segments = match path.split('/').skip(1).take(4).collect::<Vec<_>>()[..] {
+        ["metrics"] | ["admin", ..] | ["v1", "snapshots", ..] | ["v1", "buckets", _, "indexes"] => return path,
+        ["v1", "buckets", ..] => 4,
+        ["v1", "kv" | "owners" | "replicas", ..] | ["nodes", ..] => 3,
+        ["v1", ..] => 2,
+        _ => return "/...",
+    };
+    let next_segment = path.match_indices('/').nth(segments).map(|(at, _)| at);
+    // An escaped slash can also separate a key from its bucket.
+    &path[..next_segment.into_iter().chain(path.find('%')).min().unwrap_or(path.len())]
+}
+
 /// Returns the secret in an `Authorization: Bearer` header.
 fn bearer_secret(headers: &HeaderMap) -> Option<&[u8]> {
     let (scheme, secret) = headers.get(header::AUTHORIZATION)?.as_bytes().split_at_checked(7)?;
     scheme.eq_ignore_ascii_case(b"bearer ").then(|| without_bom(secret))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn logged_path_has_no_key() {
+        for (path, logged) in [
+            ("/v1/kv/b/KEY/MORE", "/v1/kv/b"),
+            ("/v1/kv/b%2FKEY", "/v1/kv/b"),
+            ("/v1/buckets/b/keys/KEY", "/v1/buckets/b/keys"),
+            ("/v1/b/KEY", "/v1/b"),
+            ("//v1/kv/b/KEY", "/..."),
+            ("/db/v1/kv/b/KEY", "/..."),
+            ("/KEY", "/..."),
+        ] {
+            assert_eq!(without_key(path), logged);
+        }
+        for path in ["/metrics", "/v1/batch", "/v1/buckets/b/indexes/city", "/admin/layout/plans/7/commit"] {
+            assert_eq!(without_key(path), path);
+        }
+    }
 }

@@ -44,6 +44,45 @@ fn second_run_adds_a_node_and_keeps_all_other_files() {
 }
 
 #[test]
+fn incomplete_directory_is_an_error_and_stays_as_it_is() {
+    let site = Site::new(1, &[]);
+    site.run("quorate credentials a.test --dir whole; quorate cert ca --dir foreign");
+    for (damage, flags, expected) in [
+        ("rm secret", "", "cannot use ./secret"),
+        (": > secret", "", "it is empty"),
+        ("rm ca.crt ca.key", "", "but its CA ./ca.crt does not"),
+        ("cp ../foreign/* .", "", "cannot keep ./a.test.crt"),
+        ("rm a.test.key", "", "cannot keep ./a.test.crt"),
+        ("rm tokens", "", "but ./tokens does not"),
+        ("true", "--host db.test", "not valid for db.test"),
+    ] {
+        let before = site.run(&format!("rm -rf copy; cp -r whole copy; cd copy; {damage}; cksum *"));
+        site.assert_fails(&format!("cd copy; quorate credentials a.test --dir . {flags}"), expected);
+        assert_eq!(site.run("cd copy; cksum *"), before, "{damage}");
+    }
+}
+
+#[test]
+fn renewed_certificate_keeps_its_names() {
+    let site = Site::new(1, &[]);
+    let create = "quorate credentials a.test --host db.test,192.0.2.1,2001:db8:0::1";
+    site.run(&format!("{create}; quorate cert node a.test --dir credentials --force; {create}"));
+    site.run("quorate cert node a.test --dir credentials --force --host other.test");
+    site.assert_fails(create, "not valid for db.test");
+}
+
+#[test]
+fn concurrent_runs_leave_files_that_belong_together() {
+    let site = Site::new(1, &[]);
+    for round in 0..20 {
+        let at_once = |command: &str| format!("for n in a b c d; do quorate {command} --dir d{round} & done; wait");
+        let created = site.run(&format!("({}) 2>&1", at_once(["credentials $n.test", "cert ca"][round % 2])));
+        assert_eq!(created.matches("ca.key, valid for").count(), 1, "{created}");
+        site.run(&format!("quorate credentials a.test b.test c.test d.test --dir d{round}"));
+    }
+}
+
+#[test]
 fn dev_supplies_the_secret_that_tokens_need() {
     use crate::support::process::{Process, quorate};
     let _cpu = crate::support::cpu::shared_blocking();

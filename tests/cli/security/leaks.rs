@@ -31,6 +31,15 @@ fn data_snapshots_and_restores_are_private_also_after_an_earlier_release() {
 }
 
 #[test]
+fn backups_and_archives_are_private_in_a_directory_that_exists() {
+    let _cpu = crate::support::cpu::shared_blocking();
+    let site = Site::new(1, &[]).start();
+    site.run("umask 022; mkdir -p shared/archive; touch shared/foreign shared/archive/of-an-earlier-release");
+    site.run("quorate put b k v --timeout 20s; umask 022; quorate backup create shared --timeout 20s");
+    assert_eq!(reachable_files(&site, "shared"), "shared/foreign\n");
+}
+
+#[test]
 fn directory_of_dev_is_private() {
     let _cpu = crate::support::cpu::shared_blocking();
     let (site, port) = (Site::new(1, &[]), crate::support::ports::free_base());
@@ -100,6 +109,8 @@ fn no_token_goes_to_an_impostor_on_the_port_after_the_client_port() {
     let requests = relay(next_port, site.nodes[0].ports.admin);
 
     site.assert_prints("quorate doctor --admin $ADMIN --timeout 20s || true", "the only member answers");
+    let without_endpoint = site.try_run("env -u QUORATE_ENDPOINTS quorate doctor --admin $ADMIN --timeout 20s").1;
+    assert!(without_endpoint.contains("the only member answers") && !without_endpoint.contains(":7400"));
     site.assert_fails("quorate status", "--admin");
     for command in ADMIN_COMMANDS {
         site.try_run(&format!("quorate {command} --admin-token-file root.token --endpoint $CLIENT,$CLIENT/"));

@@ -17,7 +17,7 @@ const NOWHERE: &str = "http://127.0.0.1:1";
 const KEY: &str = "tea";
 
 /// Commands without a success snapshot, and the reason.
-const NO_SUCCESS_CASE: [(&str, &str); 48] = [
+const NO_SUCCESS_CASE: [(&str, &str); 49] = [
     ("patch", "needs a bucket of counters, sets or maps; see tests/cli/mergeable.rs"),
     ("incr", "needs a linearizable bucket; see tests/cli/linearizable.rs"),
     ("touch", "would change the ETags of later cases; see clients/contract"),
@@ -30,6 +30,7 @@ const NO_SUCCESS_CASE: [(&str, &str); 48] = [
     ("index drop", "would change the layouts of later cases; see tests/cli/indexes.rs"),
     ("ping", "prints times that vary; see tests/cli/everyday.rs"),
     ("version", "changes with each release; see tests/cli/everyday.rs"),
+    ("credentials", "works on local files; see tests/cli/security"),
     ("cert", "works on local files; see tests/cli/security"),
     ("cert ca", "works on local files; see tests/cli/security"),
     ("cert node", "works on local files; see tests/cli/security"),
@@ -83,6 +84,7 @@ const WITHOUT_CLUSTER: &[Case] = &[
     expect_exit(0, "config default").first(6).file(),
     expect_exit(2, "config default --zone b"),
     expect_exit(0, "completions bash").first(3).file(),
+    expect_exit(2, "credentials alpha:7402"),
     expect_exit(2, "cert ca --days 0"),
     expect_exit(2, "cert node alpha --dir nowhere"),
     expect_exit(2, "token create shop --file tokens"),

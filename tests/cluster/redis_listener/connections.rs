@@ -20,6 +20,7 @@ async fn handshake_commands_work_without_creating_a_bucket() {
         ("CONFIG SET save 1", "-ERR"),
         ("HELLO 4", "-NOPROTO"),
         ("AUTH secret", "-ERR AUTH"),
+        ("AUTH default secret", "OK"),
         ("SELECT 16", "-ERR DB index is out of range"),
         ("ECHO", "-ERR wrong number of arguments"),
         ("PFADD visitors ada", "-ERR"),

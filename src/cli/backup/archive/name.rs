@@ -6,7 +6,7 @@ use object_store::path::Path;
 
 use crate::protocol::types::{Bucket, Wall};
 
-pub(super) const ARCHIVE: &str = "archive";
+pub(crate) const ARCHIVE: &str = "archive";
 const SET_BACK: &str = "-set-back";
 
 /// The directory of a chain. It displays as its last part, which users pass to `--chain`.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::finding::{Finding, Verdict};
 use super::security::{self, MemberSecurity};
 use crate::cli::support::args::{AdminArgs, ConnectionArgs};
-use crate::cli::support::connect::{admin_client, client, target_clients};
+use crate::cli::support::connect::{admin_client, client, has_unrelated_default_endpoint, target_clients};
 use crate::cli::support::series::Series;
 use crate::kv::admin::Status;
 use crate::kv::admin::plans::quoted;
@@ -73,6 +73,9 @@ pub(super) async fn run_checks(args: &AdminArgs) -> Vec<Finding> {
 
 /// Sends a client request and a status request to each endpoint.
 async fn probe_endpoints(args: &AdminArgs) -> Vec<Endpoint> {
+    if has_unrelated_default_endpoint(args) {
+        return Vec::new();
+    }
     let (Ok(bucket), Ok(key)) = (Bucket::new("doctor"), Key::new("doctor")) else { return Vec::new() };
     let id = &ObjectId::new(bucket, key);
     let query = async |url: &String| {
