@@ -35,7 +35,7 @@ fn backups_and_archives_are_private_in_a_directory_that_exists() {
     let _cpu = crate::support::cpu::shared_blocking();
     let site = Site::new(1, &[]).start();
     site.run("umask 022; mkdir -p shared/archive; touch shared/foreign shared/archive/of-an-earlier-release");
-    site.run("quorate put b k v --timeout 20s; umask 022; quorate backup create shared --timeout 20s");
+    site.run("quorate put b k v --timeout 20s; umask 022; quorate backup create file://$PWD/shared --timeout 20s");
     assert_eq!(reachable_files(&site, "shared"), "shared/foreign\n");
 }
 

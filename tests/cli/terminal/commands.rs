@@ -84,7 +84,7 @@ const WITHOUT_CLUSTER: &[Case] = &[
     expect_exit(0, "config default").first(6).file(),
     expect_exit(2, "config default --zone b"),
     expect_exit(0, "completions bash").first(3).file(),
-    expect_exit(2, "credentials alpha:7402"),
+    expect_exit(2, "credentials"),
     expect_exit(2, "cert ca --days 0"),
     expect_exit(2, "cert node alpha --dir nowhere"),
     expect_exit(2, "token create shop --file tokens"),
