@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use quorate::platform::env::Entropy;
 use quorate::platform::transport::Hello;
 use quorate::platform::transport::frame::{self, Assembler, FrameKind, HEADER_LEN, UNAUTHENTICATED_CAP};
 use quorate::platform::transport::handshake::{
@@ -36,7 +37,9 @@ pub fn frame(data: &[u8]) {
 pub fn handshake(data: &[u8]) {
     for role in [Role::Dialler, Role::Listener] {
         let secrets = Arc::new(Secrets::new(&[b"not in any corpus"]));
-        let Ok(mut handshake) = Handshake::new(role, Arc::new(hello(1)), secrets, [7; 32], &Greeting::default()) else {
+        let Ok(mut handshake) =
+            Handshake::new(role, Arc::new(hello(1)), secrets, [7; 32], Entropy::seeded(7).into(), &Greeting::default())
+        else {
             continue;
         };
         let mut buffer = BytesMut::from(data);

@@ -469,7 +469,10 @@ fn concurrent_purge_fails_snapshot() {
         cluster.kv(0).unwrap().put(id("k"), "v".into(), all()).await.unwrap();
         late.set([]);
         let ended = ended(&cluster, 0, &round).await;
-        assert!(ended.error.as_ref().is_some_and(|reason| reason.contains("n2: bucket kept was purged")), "{ended:?}");
+        assert!(
+            ended.error.as_ref().is_some_and(|reason| reason.contains("n2: bucket kept was created, purged")),
+            "{ended:?}"
+        );
 
         let live = |machine: usize| cluster.node(machine).unwrap().layouts().snapshot().unwrap().live().len();
         assert!(cluster.until(MINUTE, || (0..3).all(|at| live(at) == 1 && !copied(at))).await);

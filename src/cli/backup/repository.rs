@@ -26,7 +26,6 @@ use object_store::{
     Error as StoreError, GetOptions, GetRange, GetResult, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
 };
 
-use super::archive::ARCHIVE;
 use super::error::{MAX_MANIFEST_BYTES, ManifestError};
 use super::manifest::is_hex;
 use super::{BackupError, Location, Manifest, s3};
@@ -39,6 +38,7 @@ use crate::protocol::snapshot::is_valid_name;
 const COMPLETE: &str = "backups";
 const SPARES: &str = "spares";
 const UNFINISHED: &str = "unfinished";
+pub(super) const ARCHIVE: &str = "archive";
 pub(super) const FILES: &str = "files";
 pub(super) const PRUNES: &str = "prunes";
 /// Time for which the first request is repeated, so that a wrong endpoint is reported soon.

@@ -1,7 +1,7 @@
 //! The credentials without which a node must not start. `node.insecure` skips this check, and has no other effect on them.
 
 use crate::node::ConfigError;
-use crate::protocol::types::address::is_loopback;
+use crate::platform::transport::address::is_loopback;
 
 const SECRET: &str = "cluster.secret_file";
 const TOKENS: &str = "node.access.tokens_file";

@@ -12,8 +12,8 @@ use tracing::warn;
 use crate::node::admin::backups::BackupRequests;
 use crate::node::admin::view::report_of;
 use crate::node::{Node, NodeServices, StartError};
+use crate::platform::transport::address::{host_of, is_loopback};
 use crate::protocol::types::Setting;
-use crate::protocol::types::address::{host_of, is_loopback};
 use crate::protocol::types::sync::Mutex;
 use crate::server::http::{
     AdminToken, Api, ListenAddresses, RequestLimits, ServeLimits, TcpSocket, admin_router, client_router, serve,

@@ -81,6 +81,11 @@ impl Entropy {
         u128::from(self.u64()) << 64 | u128::from(self.u64())
     }
 
+    /// Fills `bytes` with random bits. Those of [`Entropy::system`] are fit for keys.
+    pub(crate) fn fill(&self, bytes: &mut [u8]) {
+        self.0.lock().fill_bytes(bytes);
+    }
+
     /// Returns a random number below `bound`, which must not be zero.
     #[must_use]
     pub fn below(&self, bound: u64) -> u64 {

@@ -36,6 +36,7 @@ use thiserror::Error;
 use super::frame::{FrameKind, UNAUTHENTICATED_CAP};
 use super::noise::{self, Cipher};
 use super::{ForeignNode, Handler, Hello, Rejection, RejectionCause};
+use crate::platform::env::Entropy;
 use crate::protocol::ring::Release;
 use crate::protocol::types::secret::{FORMS, accepted_forms};
 use crate::protocol::types::{ClusterId, Incarnation, NodeId, StoreId, Wall};
@@ -252,6 +253,8 @@ pub struct Handshake {
     role: Role,
     me: Arc<Hello>,
     secrets: Arc<Secrets>,
+    /// The source of the ephemeral key.
+    entropy: Arc<Entropy>,
     mine: Bytes,
     theirs: Option<PeerHello>,
     /// Whether the dialler has asked for encryption and, once both hellos are known, whether the listener supports it.
@@ -296,13 +299,14 @@ impl Handshake {
         me: Arc<Hello>,
         secrets: Arc<Secrets>,
         nonce: Nonce,
+        entropy: Arc<Entropy>,
         greeting: &Greeting,
     ) -> Result<Self, HandshakeError> {
         let mine = encode_hello(&me, &nonce, greeting);
         if mine.len() > UNAUTHENTICATED_CAP {
             return Err(HandshakeError::OwnHelloTooLong(mine.len()));
         }
-        Ok(Self { role, me, secrets, mine, theirs: None, encrypts: greeting.encrypt, noise: None })
+        Ok(Self { role, me, secrets, entropy, mine, theirs: None, encrypts: greeting.encrypt, noise: None })
     }
 
     /// Returns the body of this side's [`FrameKind::Hello`] frame.
@@ -373,7 +377,8 @@ impl Handshake {
         }
 
         // A listener continues with the secret that the dialler has used.
-        let exchange = self.noise.take().map_or_else(|| noise::Exchange::new(self.role, &key, &hellos), Ok)?;
+        let exchange =
+            self.noise.take().map_or_else(|| noise::Exchange::new(self.role, &key, &hellos, &self.entropy), Ok)?;
         Ok(self.noise.insert(exchange).write()?)
     }
 
@@ -383,7 +388,9 @@ impl Handshake {
         let is_authentic = if self.encrypts {
             self.noise = match self.noise.take() {
                 Some(exchange) => exchange.read(proof),
-                None => keys.find_map(|key| noise::Exchange::new(self.role, key, &hellos).ok()?.read(proof)),
+                None => {
+                    keys.find_map(|key| noise::Exchange::new(self.role, key, &hellos, &self.entropy).ok()?.read(proof))
+                }
             };
             self.noise.is_some()
         } else {

@@ -24,7 +24,15 @@ fn hello(n: u128) -> Hello {
 }
 
 fn side(role: Role, me: Hello, secrets: &[&[u8]], nonce: u8) -> Handshake {
-    Handshake::new(role, Arc::new(me), Arc::new(Secrets::new(secrets)), [nonce; 32], &Greeting::default()).unwrap()
+    Handshake::new(
+        role,
+        Arc::new(me),
+        Arc::new(Secrets::new(secrets)),
+        [nonce; 32],
+        Entropy::seeded(nonce.into()).into(),
+        &Greeting::default(),
+    )
+    .unwrap()
 }
 
 type Parties = (Arc<Hello>, Arc<Hello>, u16);
@@ -71,7 +79,15 @@ fn golden_bytes() {
 fn encrypting(role: Role, secrets: &[&[u8]], nonce: u8) -> Handshake {
     let me = Hello { protocol: PROTOCOLS, ..hello(if role == Role::Dialler { 1 } else { 2 }) };
     let greeting = Greeting { encrypt: role == Role::Dialler, ..Greeting::default() };
-    Handshake::new(role, Arc::new(me), Arc::new(Secrets::new(secrets)), [nonce; 32], &greeting).unwrap()
+    Handshake::new(
+        role,
+        Arc::new(me),
+        Arc::new(Secrets::new(secrets)),
+        [nonce; 32],
+        Entropy::seeded(nonce.into()).into(),
+        &greeting,
+    )
+    .unwrap()
 }
 
 /// Passes a hello to each side, and returns the dialler's proof.
@@ -183,7 +199,15 @@ fn foreign_node_is_reported_only_after_authentication() {
         let greeting =
             Greeting { dialled: dialled.map(str::to_owned), member_since: Some(Wall(5)), ..Greeting::default() };
         let secrets = Arc::new(Secrets::new(&[secret]));
-        let dialler = Handshake::new(Role::Dialler, Arc::new(other.clone()), secrets, [1; 32], &greeting).unwrap();
+        let dialler = Handshake::new(
+            Role::Dialler,
+            Arc::new(other.clone()),
+            secrets,
+            [1; 32],
+            Entropy::seeded(1).into(),
+            &greeting,
+        )
+        .unwrap();
         run(dialler, side(Role::Listener, hello(2), &[b"s"], 2)).unwrap_err()
     };
     for dialled in [Some("10.0.0.2:7402"), None] {
@@ -280,8 +304,15 @@ fn rejects_unexpected_frames_and_sanitizes_refusals() {
 #[test]
 fn oversized_local_hello_fails_immediately() {
     let me = Hello { name: "n".repeat(5000), ..hello(1) };
-    let refused =
-        Handshake::new(Role::Dialler, Arc::new(me), Arc::default(), [0; 32], &Greeting::default()).unwrap_err();
+    let refused = Handshake::new(
+        Role::Dialler,
+        Arc::new(me),
+        Arc::default(),
+        [0; 32],
+        Entropy::seeded(0).into(),
+        &Greeting::default(),
+    )
+    .unwrap_err();
     assert!(matches!(refused, HandshakeError::OwnHelloTooLong(5001..)), "{refused:?}");
 }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use crate::platform::env::BoxFuture;
 use crate::protocol::types::{ClusterId, Incarnation, NodeId, StoreId, Wall};
 
+pub(crate) mod address;
 pub mod counters;
 mod error;
 pub mod faults;

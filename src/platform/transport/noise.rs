@@ -10,12 +10,16 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use snow::params::{CipherChoice, DHChoice, HashChoice};
+use snow::resolvers::{CryptoResolver, DefaultResolver};
+use snow::types::{Dh, Hash, Random};
 use tokio_util::codec::{Decoder, Encoder, Framed, FramedParts};
 use tokio_util::io::{SinkWriter, StreamReader};
 
 use super::counters::{Counters, count};
 use super::handshake::Role;
 use super::tcp::Stream;
+use crate::platform::env::Entropy;
 
 const PROTOCOL: &str = "Noise_NNpsk0_25519_AESGCM_SHA256";
 const KEY_CONTEXT: &str = "quorate 2027-01 peer encryption v1";
@@ -44,9 +48,15 @@ impl From<snow::Error> for SetupError {
 pub(super) struct Exchange(Box<snow::HandshakeState>);
 
 impl Exchange {
-    pub(super) fn new(role: Role, secret_key: &[u8; 32], prologue: &[u8]) -> Result<Self, SetupError> {
+    pub(super) fn new(
+        role: Role,
+        secret_key: &[u8; 32],
+        prologue: &[u8],
+        entropy: &Arc<Entropy>,
+    ) -> Result<Self, SetupError> {
         let psk = blake3::derive_key(KEY_CONTEXT, secret_key);
-        let builder = snow::Builder::new(PROTOCOL.parse()?).psk(0, &psk)?.prologue(prologue)?;
+        let primitives = Box::new(Primitives(Arc::clone(entropy)));
+        let builder = snow::Builder::with_resolver(PROTOCOL.parse()?, primitives).psk(0, &psk)?.prologue(prologue)?;
         Ok(Self(Box::new(match role {
             Role::Dialler => builder.build_initiator()?,
             Role::Listener => builder.build_responder()?,
@@ -67,6 +77,34 @@ impl Exchange {
 
     pub(super) fn finish(self) -> Result<Cipher, SetupError> {
         Ok(Cipher(Box::new(self.0.into_transport_mode()?)))
+    }
+}
+
+/// The library's own primitives, with the node's random number generator, so that a simulation can be replayed.
+struct Primitives(Arc<Entropy>);
+
+impl CryptoResolver for Primitives {
+    fn resolve_rng(&self) -> Option<Box<dyn Random>> {
+        Some(Box::new(Self(Arc::clone(&self.0))))
+    }
+
+    fn resolve_dh(&self, choice: &DHChoice) -> Option<Box<dyn Dh>> {
+        DefaultResolver.resolve_dh(choice)
+    }
+
+    fn resolve_hash(&self, choice: &HashChoice) -> Option<Box<dyn Hash>> {
+        DefaultResolver.resolve_hash(choice)
+    }
+
+    fn resolve_cipher(&self, choice: &CipherChoice) -> Option<Box<dyn snow::types::Cipher>> {
+        DefaultResolver.resolve_cipher(choice)
+    }
+}
+
+impl Random for Primitives {
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), snow::Error> {
+        self.0.fill(bytes);
+        Ok(())
     }
 }
 

@@ -3,7 +3,6 @@
 //! This module has no protocol logic, reads no clock and generates no random numbers: callers supply the bits for IDs.
 //! `Token` is the only user of murmur3.
 
-pub(crate) mod address;
 pub(crate) mod collect;
 pub(crate) mod entry;
 pub(crate) mod escape;

@@ -96,5 +96,6 @@ async fn every_kind_of_request_is_explained_and_logged_with_its_client() {
     assert_eq!(explain_of(&plain), Value::Null, "the connection's earlier request asked for it, not this one");
     let lines = log_entries(&cluster.servers[2].log(), "slow request");
     assert_eq!(lines.len(), 1, "a command is logged once, whatever its operations: {lines:?}");
-    assert_eq!(["verb", "key", "token"].map(|name| &lines[0][name]), ["rpush", "list", "ops"]);
+    assert_eq!(["verb", "token"].map(|name| &lines[0][name]), ["rpush", "ops"]);
+    assert!(lines[0]["key_id"].is_string() && lines[0]["key"].is_null(), "{lines:?}");
 }

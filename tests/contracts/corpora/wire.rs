@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use prost::Message;
+use quorate::platform::env::Entropy;
 use quorate::platform::transport::frame::FrameKind;
 use quorate::platform::transport::handshake::{Greeting, Handshake, HandshakeStep, Role, Secrets, encode_hello};
 use quorate::platform::transport::messages::buckets::{BucketEntry, BucketTable};
@@ -220,6 +221,7 @@ fn conversation() -> (Vec<u8>, Vec<u8>) {
             entry::hello(n).into(),
             Secrets::new(&[b"corpus"]).into(),
             [nonce; 32],
+            Entropy::seeded(nonce.into()).into(),
             &Greeting::default(),
         )
         .unwrap()

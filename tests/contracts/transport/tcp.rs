@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use prost::Message;
+use quorate::platform::env::Entropy;
 use quorate::platform::env::{BoxFuture, Env};
 use quorate::platform::transport::counters::Stats;
 use quorate::platform::transport::frame::{self, FrameKind};
@@ -98,7 +99,9 @@ async fn raw_dialler(address: &str) -> TcpStream {
 async fn raw_dialler_with(address: &str, secrets: Secrets, before_proof: impl FnOnce()) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let me = Arc::new(hello(77, "raw"));
-    let mut handshake = Handshake::new(Role::Dialler, me, Arc::new(secrets), [9; 32], &Greeting::default()).unwrap();
+    let mut handshake =
+        Handshake::new(Role::Dialler, me, Arc::new(secrets), [9; 32], Entropy::seeded(9).into(), &Greeting::default())
+            .unwrap();
     send(&mut stream, FrameKind::Hello, 0, &handshake.hello()).await;
     let (kind, _, body) = receive(&mut stream).await.unwrap();
     let HandshakeStep::Send(kind, body) = handshake.receive(kind, &body.into()).unwrap() else {
@@ -228,9 +231,15 @@ async fn calls_over_the_limits_fail_without_being_sent() {
 /// Accepts a connection and completes its handshake.
 async fn raw_accept(listener: &TcpListener) -> TcpStream {
     let (mut stream, _) = listener.accept().await.unwrap();
-    let mut handshake =
-        Handshake::new(Role::Listener, Arc::new(hello(9, "mute")), Arc::default(), [1; 32], &Greeting::default())
-            .unwrap();
+    let mut handshake = Handshake::new(
+        Role::Listener,
+        Arc::new(hello(9, "mute")),
+        Arc::default(),
+        [1; 32],
+        Entropy::seeded(1).into(),
+        &Greeting::default(),
+    )
+    .unwrap();
     for _ in 0..2 {
         let (kind, _, body) = receive(&mut stream).await.unwrap();
         match handshake.receive(kind, &body.into()).unwrap() {

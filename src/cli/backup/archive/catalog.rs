@@ -6,9 +6,10 @@ use std::time::Duration;
 use futures_util::TryStreamExt;
 use object_store::path::Path;
 
-use super::name::{self, ARCHIVE, ChainName, SegmentName};
+use super::name::{self, ChainName, SegmentName};
 use super::segment::{Header, Segment, if_intact};
 use super::{ArchiveError, Period};
+use crate::cli::backup::repository::ARCHIVE;
 use crate::cli::backup::{BackupError, Repository};
 use crate::kv::wire::date::rfc3339;
 use crate::protocol::types::{Bucket, Wall};

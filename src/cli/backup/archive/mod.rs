@@ -28,7 +28,6 @@ pub(crate) use super::error::ArchiveError;
 pub(crate) use catalog::{Catalog, Chain, Moment, Point};
 pub(crate) use follower::{FollowOptions, Follower};
 pub(crate) use history::{EventKind, KeyHistory, Period};
-pub(super) use name::ARCHIVE;
 pub(crate) use omitted::Omitted;
 pub(crate) use replay::{Replay, verify};
 pub(crate) use row::KeyState;

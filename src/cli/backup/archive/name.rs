@@ -4,9 +4,9 @@ use std::fmt;
 
 use object_store::path::Path;
 
+use crate::cli::backup::repository::ARCHIVE;
 use crate::protocol::types::{Bucket, Wall};
 
-pub(crate) const ARCHIVE: &str = "archive";
 const SET_BACK: &str = "-set-back";
 
 /// The directory of a chain. It displays as its last part, which users pass to `--chain`.

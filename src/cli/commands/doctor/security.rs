@@ -7,8 +7,8 @@ use crate::cli::config::Settings;
 use crate::cli::support::series::Series;
 use crate::platform::security::expiry::Expiry;
 use crate::platform::security::tls::error::format_time;
+use crate::platform::transport::address::is_loopback;
 use crate::protocol::types::Wall;
-use crate::protocol::types::address::is_loopback;
 
 /// Days of remaining validity below which a certificate gets a note, and below which it fails the check.
 const RENEW_DAYS: u64 = 30;

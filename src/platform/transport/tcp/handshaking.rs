@@ -9,6 +9,7 @@ use super::net::Stream;
 #[cfg(feature = "tls")]
 use super::tls;
 use super::{Identity, Inner, release_gate};
+use crate::platform::transport::address::is_loopback;
 use crate::platform::transport::counters::count;
 use crate::platform::transport::frame::{self, Frame, FrameKind, UNAUTHENTICATED_CAP};
 use crate::platform::transport::handshake::{
@@ -16,7 +17,6 @@ use crate::platform::transport::handshake::{
 };
 use crate::platform::transport::noise::Cipher;
 use crate::platform::transport::{CallError, Hello, Rejection, RejectionCause};
-use crate::protocol::types::address::is_loopback;
 
 /// Connection whose peer has proved that it knows the cluster secret.
 pub(super) struct AuthenticatedStream {
@@ -118,9 +118,9 @@ pub(super) async fn authenticate(
     let encrypt = !has_tls && dialled.is_some_and(|address| !is_loopback(address));
     let greeting = Greeting { encrypt, ..Greeting::of(&*identity.handler, dialled, Some(inner.config.max_message)) };
     let local_failure = |error: HandshakeError| CallError::rejected(RejectionCause::Other, error.to_string());
-    let mut handshake =
-        Handshake::new(role, identity.hello.clone(), inner.secrets.load_full(), nonce(inner), &greeting)
-            .map_err(local_failure)?;
+    let (secrets, entropy) = (inner.secrets.load_full(), Arc::clone(&inner.env.entropy));
+    let mut handshake = Handshake::new(role, identity.hello.clone(), secrets, nonce(inner), entropy, &greeting)
+        .map_err(local_failure)?;
     if role == Role::Dialler {
         send(&mut stream, FrameKind::Hello, &handshake.hello()).await?;
     }
@@ -156,9 +156,7 @@ pub(super) async fn authenticate(
 
 fn nonce(inner: &Inner) -> Nonce {
     let mut nonce = Nonce::default();
-    let (high, low) = nonce.split_at_mut(16);
-    high.copy_from_slice(&inner.env.entropy.u128().to_be_bytes());
-    low.copy_from_slice(&inner.env.entropy.u128().to_be_bytes());
+    inner.env.entropy.fill(&mut nonce);
     nonce
 }
 
