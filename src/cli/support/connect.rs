@@ -77,6 +77,20 @@ pub(crate) fn admin_client(args: &AdminArgs) -> Result<Client, Failure> {
     Ok(client)
 }
 
+/// Builds a client for the admin port and the client port. With `--admin` alone, it uses the client addresses that the
+/// cluster reports, because the default endpoint may belong to another cluster or program.
+pub(crate) async fn admin_and_data_client(args: &AdminArgs) -> Result<Client, Failure> {
+    let mut args = args.clone();
+    if has_unrelated_default_endpoint(&args) {
+        let Status { node, mut members, .. } = admin_client(&args)?.status().await.map_err(Failure::from_read_error)?;
+        members.sort_by_key(|member| (member.name != node, member.state == "down"));
+        let credentials = &args.connection.credentials;
+        args.connection.endpoints =
+            members.iter().map(|member| credentials.discovered_url(&args.admin, &member.addresses.client)).collect();
+    }
+    admin_client(&args)
+}
+
 /// Returns whether a wrong admin address would get a credential. With the cluster's own CA, TLS stops it first.
 fn guess_could_leak(args: &AdminArgs) -> bool {
     let ConnectionArgs { credentials, endpoints, .. } = &args.connection;

@@ -119,6 +119,18 @@ fn no_token_goes_to_an_impostor_on_the_port_after_the_client_port() {
 }
 
 #[test]
+fn backup_and_restore_with_only_an_admin_address_use_that_cluster() {
+    let _cpu = crate::support::cpu::shared_blocking();
+    let site = Site::new(1, &[TOKENS]).start();
+    site.run("quorate put b k v --timeout 20s");
+    for command in ["create", "restore --bucket b --into copy"] {
+        let options = "file://$PWD/backups --name monday --admin $ADMIN --timeout 20s";
+        site.run(&format!("env -u QUORATE_ENDPOINTS quorate backup {command} {options}"));
+    }
+    assert_eq!(site.run("quorate get copy k --timeout 20s").trim(), "v");
+}
+
+#[test]
 fn token_follows_a_tunnel_only_if_the_next_port_leads_to_the_same_node() {
     let _cpu = crate::support::cpu::shared_blocking();
     let [site, other] = [(); 2].map(|()| Site::new(1, &[TOKENS]).start());

@@ -8,7 +8,7 @@ use super::{RepositoryArgs, absent_names, until_signal, warn_of_absent};
 use crate::cli::backup::{ABANDONED_AFTER, BackupError, Manifest, Repository, SnapshotName, Uploader};
 use crate::cli::commands::snapshot::watch;
 use crate::cli::support::args::AdminArgs;
-use crate::cli::support::connect::admin_client;
+use crate::cli::support::connect::admin_and_data_client;
 use crate::cli::support::output::{Failure, Format, note, print, print_json, size, warn};
 use crate::client::Client;
 use crate::kv::ErrorCode;
@@ -44,7 +44,7 @@ pub(super) async fn create(mut args: CreateArgs) -> Result<(), Failure> {
     let env = Env::real();
     let retry_for = args.repository.retry_for;
     remove_cut_off(&mut args.admin).await;
-    let mut client = admin_client(&args.admin)?;
+    let mut client = admin_and_data_client(&args.admin).await?;
     let name = args.name.unwrap_or_else(|| date::rfc3339(env.clock.wall()).replace(':', "-"));
     let repository = Repository::open_or_create(args.repository.url.parse()?, retry_for).await?;
     repository.check_unused(&name).await?;
@@ -58,7 +58,7 @@ pub(super) async fn create(mut args: CreateArgs) -> Result<(), Failure> {
             if taken.is_ok() || !remove_cut_off(&mut args.admin).await {
                 return taken;
             }
-            client = admin_client(&args.admin)?;
+            client = admin_and_data_client(&args.admin).await?;
             own = SnapshotName::new(&repository, &name, &env);
         }
     });

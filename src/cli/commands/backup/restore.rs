@@ -14,7 +14,7 @@ use super::target::Target;
 use super::warn_of_absent;
 use crate::cli::backup::{BackupError, Contents, Manifest};
 use crate::cli::commands::dev::ScratchDir;
-use crate::cli::support::connect::admin_client;
+use crate::cli::support::connect::admin_and_data_client;
 use crate::cli::support::object_io::parse_bucket;
 use crate::cli::support::output::{Exit, Failure, warn};
 use crate::kv::admin::BucketView;
@@ -40,7 +40,7 @@ pub(super) async fn restore(mut args: RestoreArgs) -> Result<(), Failure> {
     let into = args.into.as_deref().map(parse_bucket);
     let only = only.transpose()?;
     let into = into.transpose()?;
-    let client = admin_client(&args.admin)?;
+    let client = admin_and_data_client(&args.admin).await?;
     let repository = args.repository.open().await?;
     if let (Some(moment), Some(source)) = (args.at, &only) {
         return Box::pin(restore_at(&client, &repository, &args, moment, source, into.as_ref().unwrap_or(source)))

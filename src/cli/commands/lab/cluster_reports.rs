@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::cli::support::args::AdminArgs;
-use crate::cli::support::connect::{admin_client, client, member_clients};
+use crate::cli::support::connect::{admin_and_data_client, member_clients};
 use crate::cli::support::output::{Exit, Failure, note};
 use crate::cli::support::series::Series;
 use crate::client::Client;
@@ -45,10 +45,10 @@ pub(super) struct MemberReport {
 impl ClusterReports {
     /// Fails only without the bucket's settings or the list of members.
     pub(super) async fn fetch(args: &AdminArgs, bucket: &Bucket) -> Result<Self, Failure> {
-        let node = client(&args.connection)?;
+        let node = admin_and_data_client(args).await?;
         let timeout = args.connection.timeout.max(MIN_TIMEOUT);
         let details = node.bucket_details(bucket, timeout).await.map_err(Failure::from_read_error)?;
-        let status = admin_client(args)?.status().await.map_err(Failure::from_read_error)?;
+        let status = node.status().await.map_err(Failure::from_read_error)?;
 
         let mut regions = BTreeMap::new();
         for member in status.members {
