@@ -10,7 +10,7 @@ step() { say "[$SECONDS s] $*"; }
 # Prints the first indented block with the text $2 in the file $1, which is a guide or has a header comment.
 documented() {
   sed -E 's/^#( |$)//' "$ROOT/$1" |
-    awk -v RS= -v text="$2" '/^  / && index($0, text) && !found++; END { exit !found }' ||
+    awk -v RS= -v text="$2" '/^  / && index($0, text) && !found++ { sub(/\n[^ ].*/, ""); print } END { exit !found }' ||
     die "$1 has no command with '$2'"
 }
 
