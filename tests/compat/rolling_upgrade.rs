@@ -47,10 +47,18 @@ impl<'a> Cluster<'a> {
         self.check(&format!("{name} has joined")).await;
     }
 
+    /// Drains and stops a node, as `docs/upgrade.md` says. SIGTERM alone closes connections on which a client may just have
+    /// sent a write, and the shared keys are too busy to remember whether they have applied it.
+    fn stop(&mut self, index: usize) {
+        let server = &mut self.servers[index];
+        run_cli(server, &format!("drain --node {} --timeout 60s", name_of(server)));
+        assert!(server.terminate().success());
+    }
+
     /// Stops a node, lets `change` reconfigure it, and starts it again. The checks run after both steps.
     async fn restart(&mut self, index: usize, what: &str, change: impl FnOnce(&mut Server)) {
         let name = name_of(&self.servers[index]).to_owned();
-        assert!(self.servers[index].terminate().success());
+        self.stop(index);
         self.check(&format!("{name} is stopped, to be {what}")).await;
 
         change(&mut self.servers[index]);
@@ -139,10 +147,12 @@ async fn peers_beyond_loopback_start_to_encrypt_and_then_refuse_the_previous_rel
         cluster.restart(index, "upgraded", upgrade).await;
     }
 
-    assert!(cluster.servers[2].terminate().success());
+    cluster.stop(2);
     downgrade(&mut cluster.servers[2]);
     cluster.servers[2].start();
-    until("it is refused", async || cluster.servers[2].log().contains("cannot encrypt")).await;
+    let is_refused = |(status, body): (u16, String)| status == 503 && body.contains("cannot encrypt");
+    until("it is refused", async || cluster.servers[2].readyz().await.is_ok_and(is_refused)).await;
+    assert!(cluster.servers[..2].iter().any(|server| server.log().contains("cannot encrypt")));
     cluster.load.wait_for_more_writes().await;
 
     std::fs::write(&config, "node.tls.mode = 'allowed'").unwrap();

@@ -86,7 +86,7 @@ pub(super) fn too_old_message(old: &str) -> String {
     )
 }
 
-/// Explains why `old`, a node that cannot encrypt, is refused. Both nodes log it.
+/// Explains why `old`, a node that cannot encrypt, is refused. This node logs it, and `old` reports it in `/readyz`.
 pub(super) fn clear_text_message(old: &str) -> String {
     format!(
         "{old:?} runs release {}, which cannot encrypt without TLS, and {CLEAR_TEXT_REFUSED}. Upgrade that node or, to \
