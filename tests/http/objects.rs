@@ -319,11 +319,11 @@ async fn bodies_are_bounded_before_they_are_buffered() {
     let full = server.send("PUT", "/v1/kv/b/full", &[], &[7; MAX_VALUE]).await;
     assert_eq!((full.status, server.get("/v1/kv/b/full").await.body), (204, vec![7; MAX_VALUE]));
     // An excessive Content-Length is rejected before any of the body arrives.
-    let announced = b"PUT /v1/kv/b/k HTTP/1.1\r\nhost: x\r\ncontent-length: 99999999999\r\n\r\n";
+    let announced = b"PUT /v1/kv/b/k HTTP/1.1\r\nhost: localhost\r\ncontent-length: 99999999999\r\n\r\n";
     let refused = server.raw(announced).await;
     assert_eq!((refused.status, refused.problem().as_str()), (413, "value_too_large"));
     // An oversized chunked body, sent in full before the client reads.
-    let mut chunked = b"PUT /v1/kv/b/k HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n".to_vec();
+    let mut chunked = b"PUT /v1/kv/b/k HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n".to_vec();
     for _ in 0..64 {
         chunked.extend(b"400\r\n");
         chunked.extend([b'x'; 1024]);
@@ -332,7 +332,7 @@ async fn bodies_are_bounded_before_they_are_buffered() {
     chunked.extend(b"0\r\n\r\n");
     assert_eq!(server.raw(&chunked).await.problem(), "value_too_large");
     // The body is shorter than its Content-Length.
-    let lying = b"PUT /v1/kv/b/k HTTP/1.1\r\nhost: x\r\ncontent-length: 100\r\n\r\nshort";
+    let lying = b"PUT /v1/kv/b/k HTTP/1.1\r\nhost: localhost\r\ncontent-length: 100\r\n\r\nshort";
     let late = server.raw(lying).await;
     assert_eq!((late.status, late.problem().as_str()), (408, "body_timeout"));
     assert_eq!(server.stored(b"k"), 0);
@@ -465,12 +465,12 @@ async fn headers_are_bounded() {
     let many: String = (0..97).map(|i| format!("x-{i}: y\r\n")).collect();
     let large = format!("x-large: {}\r\n", "y".repeat(70 * 1024));
     for bomb in [many, large] {
-        let answer = server.raw(format!("GET /v1/kv/b/k HTTP/1.1\r\nhost: x\r\n{bomb}\r\n").as_bytes()).await;
+        let answer = server.raw(format!("GET /v1/kv/b/k HTTP/1.1\r\nhost: localhost\r\n{bomb}\r\n").as_bytes()).await;
         assert_eq!((answer.status, answer.problem().as_str()), (431, "headers_too_large"));
     }
     // Beyond hyper's own buffer or header limit, the response is a bare 431 and the connection closes.
     let bomb: String = (0..300).map(|i| format!("x-{i}: y\r\n")).collect();
-    let bare = server.raw(format!("GET / HTTP/1.1\r\nhost: x\r\n{bomb}\r\n").as_bytes()).await;
+    let bare = server.raw(format!("GET / HTTP/1.1\r\nhost: localhost\r\n{bomb}\r\n").as_bytes()).await;
     assert_eq!((bare.status, bare.body.len()), (431, 0));
 }
 
@@ -513,7 +513,7 @@ async fn header_timeout_closes_the_connection() {
 async fn shutdown_finishes_requests_and_stops_all_tasks() {
     let server = server().await;
     let mut busy = TcpStream::connect(server.address).await.unwrap();
-    busy.write_all(b"PUT /v1/kv/b/k HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\n")
+    busy.write_all(b"PUT /v1/kv/b/k HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\n")
         .await
         .unwrap();
     assert_eq!(receive(&mut busy, false).await.unwrap().status, 100);

@@ -108,7 +108,7 @@ async fn connection_over_the_limit_gets_503_when_none_is_idle() {
     let mut busy = Vec::new();
     for _ in 0..2 {
         let mut stream = TcpStream::connect(server.address).await.unwrap();
-        let head = b"PUT /v1/kv/b/k HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\n";
+        let head = b"PUT /v1/kv/b/k HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\n";
         stream.write_all(head).await.unwrap();
         assert_eq!(receive(&mut stream, false).await.unwrap().status, 100);
         busy.push(stream);
@@ -226,7 +226,7 @@ async fn overloaded_node_rejects_requests_without_parsing_them() {
     }
     assert_eq!(waits.count.load(Ordering::Relaxed), 4, "a retry after the backoff is not delayed");
     // A request with `Expect: 100-continue` is rejected at once, so that the client never sends its body.
-    let head = b"PUT /v1/kv/b/k HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\n";
+    let head = b"PUT /v1/kv/b/k HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\n";
     stream.write_all(head).await.unwrap();
     assert_eq!(receive(&mut stream, false).await.unwrap().status, 503);
     assert_eq!(waits.count.load(Ordering::Relaxed), 4, "a delay would make the client send its body");

@@ -72,7 +72,7 @@ async fn client_that_hangs_up_frees_the_slot_of_its_wait() {
         [("/v1/kv/b/k?wait=5m", "watch_waiting"), ("/v1/buckets/b/changes?cursor=now&wait=5m", "changes_requests")];
     for ((target, gauge), pipelined) in waits.into_iter().flat_map(|wait| [(wait, ""), (wait, "GET / HTTP/1.1\r\n")]) {
         let mut socket = TcpStream::connect(address(&nodes[0])).await.unwrap();
-        socket.write_all(format!("GET {target} HTTP/1.1\r\nhost: x\r\n\r\n").as_bytes()).await.unwrap();
+        socket.write_all(format!("GET {target} HTTP/1.1\r\nhost: localhost\r\n\r\n").as_bytes()).await.unwrap();
         until("the request waits", async || metric(&nodes[0].metrics(), gauge) == 1).await;
         socket.write_all(pipelined.as_bytes()).await.unwrap();
         drop(socket);

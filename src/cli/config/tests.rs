@@ -41,7 +41,7 @@ fn reference_file_lists_exactly_the_known_keys() {
 }
 
 /// A non-default value for every reloadable setting, and for one that needs a restart.
-const CHANGES: [(&str, &str); 31] = [
+const CHANGES: [(&str, &str); 32] = [
     ("node.origins.allow", "127.0.0.1:8080"),
     ("node.origins.headers_file", "HEADERS"),
     ("cluster.secret_file", "FILE"),
@@ -71,6 +71,7 @@ const CHANGES: [(&str, &str); 31] = [
     ("node.membership.auto_join", "false"),
     ("node.log.filter", "debug"),
     ("node.log.slow", "2s"),
+    ("node.log.keys", "true"),
     ("node.staleness.sample", "10%"),
     ("node.zone", "elsewhere"),
 ];

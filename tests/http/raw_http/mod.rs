@@ -87,7 +87,7 @@ pub(crate) async fn send(
 }
 
 pub(crate) fn request(verb: &str, target: &[u8], headers: &[(&str, &str)], body: &[u8]) -> Vec<u8> {
-    let mut bytes = [verb.as_bytes(), b" ", target, b" HTTP/1.1\r\nhost: x\r\n"].concat();
+    let mut bytes = [verb.as_bytes(), b" ", target, b" HTTP/1.1\r\nhost: localhost\r\n"].concat();
     for (name, value) in headers {
         bytes.extend(format!("{name}: {value}\r\n").bytes());
     }
