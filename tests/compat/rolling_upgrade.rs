@@ -47,11 +47,13 @@ impl<'a> Cluster<'a> {
         self.check(&format!("{name} has joined")).await;
     }
 
-    /// Drains and stops a node, as `docs/upgrade.md` says. SIGTERM alone closes connections on which a client may just have
-    /// sent a write, and the shared keys are too busy to remember whether they have applied it.
+    /// Stops a node. Release 0.8.0 needs the drain of `docs/upgrade.md`: it closes idle connections without a refusal, and the
+    /// shared keys are too busy to remember whether they have applied a write that crossed the close.
     fn stop(&mut self, index: usize) {
         let server = &mut self.servers[index];
-        run_cli(server, &format!("drain --node {} --timeout 60s", name_of(server)));
+        if server.binary != current_binary() {
+            run_cli(server, &format!("drain --node {} --timeout 60s", name_of(server)));
+        }
         assert!(server.terminate().success());
     }
 

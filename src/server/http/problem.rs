@@ -183,6 +183,15 @@ impl Problem {
         }
         response
     }
+
+    /// Renders the last response of a connection, for a request that the node does not read.
+    pub(super) fn into_last_response(self) -> Vec<u8> {
+        let status = self.status();
+        let body = serde_json::to_string(&self.document()).unwrap_or_default();
+        let retry_after = if status == StatusCode::SERVICE_UNAVAILABLE { "retry-after: 1\r\n" } else { "" };
+        let headers = format!("content-type: {}\r\ncontent-length: {}\r\n", wire::PROBLEM_TYPE, body.len());
+        format!("HTTP/1.1 {status}\r\n{headers}{retry_after}connection: close\r\n\r\n{body}").into_bytes()
+    }
 }
 
 impl From<Error> for Problem {

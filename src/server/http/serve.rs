@@ -21,13 +21,14 @@ use super::api::Api;
 use super::guarded_body::GuardedBody;
 use super::hang_up::HangUpDetector;
 use super::head_timer::HeadTimer;
-use super::problem::Overloaded;
+use super::problem::{Overloaded, Problem};
 use super::routes::{AnyBody, Routes};
 use super::shed::Shed;
+use crate::kv::Error;
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
 use crate::protocol::types::Setting;
-use crate::server::listener::accept::{Accept, Protocol, ServeLimits, Stream, accept_loop};
+use crate::server::listener::accept::{Accept, Protocol, ServeLimits, Stream, accept_loop, respond_and_close};
 use crate::server::listener::connections::{CloseSignal, Connection, Connections};
 use crate::server::listener::response_budget::ResponseBudget;
 #[cfg(feature = "tls")]
@@ -59,17 +60,7 @@ pub(crate) fn with_tls(socket: TcpSocket, api: &Api) -> TlsListener {
 /// Returns the response to a request in clear text when the node requires TLS.
 #[cfg(feature = "tls")]
 fn tls_required(cause: &crate::platform::security::tls::error::TlsError) -> Vec<u8> {
-    use super::{codes, problem::Problem};
-    use crate::kv::wire::PROBLEM_TYPE;
-
-    let problem = Problem::new(codes::TLS_REQUIRED, format!("{cause}; use https://"));
-    let body = serde_json::to_string(&problem.document()).unwrap_or_default();
-    let status = codes::TLS_REQUIRED.status;
-    let length = body.len();
-    let response = format!(
-        "HTTP/1.1 {status}\r\ncontent-type: {PROBLEM_TYPE}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
-    );
-    response.into_bytes()
+    Problem::new(super::codes::TLS_REQUIRED, format!("{cause}; use https://")).into_last_response()
 }
 
 struct Http {
@@ -94,9 +85,10 @@ impl Protocol for Http {
         limits: ServeLimits,
     ) -> impl Future<Output = ()> + Send + 'static {
         let routes = Arc::clone(&self.routes);
+        let env = self.env.clone();
         let heads = HeadTimer::new(limits.head_time);
         let io = HangUpDetector::new(io, Arc::clone(&connection));
-        let io =
+        let mut io =
             Shed::new(io, Arc::clone(&connection), Arc::clone(&routes), Arc::clone(&self.env.clock), heads.clone());
         let mut http = http1::Builder::new();
         // A client may close its sending side and still await the response, as `nc -N` does, unless it waits.
@@ -121,13 +113,22 @@ impl Protocol for Http {
                     Ok::<_, Infallible>(answer.map(|body| GuardedBody::new(body, guard).tracked_by(budget)))
                 }
             });
-            drive(http.serve_connection(TokioIo::new(io), service), &connection).await;
+            if drive(http.serve_connection(TokioIo::new(&mut io), service), &connection).await == Ending::StoppedIdle {
+                Box::pin(refuse_next_request(io, &connection, &env)).await;
+            }
         }
     }
 }
 
+#[derive(PartialEq, Eq)]
+enum Ending {
+    Closed,
+    /// The listener has stopped between two requests, and the client does not know it yet.
+    StoppedIdle,
+}
+
 /// Runs a connection until it ends or is signalled to close.
-async fn drive<I, S>(http: http1::Connection<I, S>, connection: &Connection)
+async fn drive<I, S>(http: http1::Connection<I, S>, connection: &Connection) -> Ending
 where
     I: hyper::rt::Read + hyper::rt::Write + Unpin,
     S: HttpService<Incoming, ResBody = GuardedBody<AnyBody>>,
@@ -138,17 +139,35 @@ where
     let mut finishing = false;
     let ended = poll_fn(|cx| {
         match connection.poll_signal(&mut waker, cx) {
-            CloseSignal::Close => return Poll::Ready(Ok(())),
+            CloseSignal::Close => return Poll::Ready(Ok(Ending::Closed)),
+            CloseSignal::Finish if !finishing && connection.is_idle() => return Poll::Ready(Ok(Ending::StoppedIdle)),
             CloseSignal::Finish if !finishing => {
                 finishing = true;
                 http.as_mut().graceful_shutdown();
             }
             CloseSignal::Finish | CloseSignal::Continue => {}
         }
-        http.as_mut().poll(cx)
+        http.as_mut().poll(cx).map_ok(|()| Ending::Closed)
     });
     // Disconnects and malformed requests are client errors, so log them at debug level only.
-    if let Err(error) = ended.await {
+    ended.await.unwrap_or_else(|error| {
         tracing::debug!(%error, "client connection ended with an error");
+        Ending::Closed
+    })
+}
+
+/// Closes an idle connection with a refusal. A request may be on its way, and a bare close would leave its outcome unknown.
+/// A client that has sent none discards the connection.
+async fn refuse_next_request(io: impl Stream, connection: &Connection, env: &Env) {
+    let refusal = Problem::from(Error::not_serving("this node is stopping")).into_last_response();
+    let mut waker = None;
+    let must_close = poll_fn(|cx| match connection.poll_signal(&mut waker, cx) {
+        CloseSignal::Close => Poll::Ready(()),
+        CloseSignal::Finish | CloseSignal::Continue => Poll::Pending,
+    });
+    tokio::select! {
+        biased;
+        () = respond_and_close(io, &refusal, env) => {}
+        () = must_close => {}
     }
 }

@@ -183,6 +183,11 @@ impl Connection {
         self.state.eviction_rank.load(Ordering::Relaxed) == BUSY
     }
 
+    /// Returns whether every request that has started has its whole response.
+    pub(crate) fn is_idle(&self) -> bool {
+        (BUSY + 1..SLOW_RESPONSE).contains(&self.state.eviction_rank.load(Ordering::Relaxed))
+    }
+
     /// Records that the next request is malformed in a way that its parser does not report.
     pub(crate) fn mark_malformed(&self) {
         self.is_malformed.store(true, Ordering::Relaxed);
