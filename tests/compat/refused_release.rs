@@ -32,6 +32,13 @@ async fn start_with(servers: &mut [Server], binary: &Path) {
     }
 }
 
+/// Starts a stopped member beside its running peers.
+async fn start_with_previous_release(server: &mut Server) {
+    server.binary = Release::PREVIOUS.binary();
+    server.start();
+    server.wait_until_ready().await;
+}
+
 /// Returns the version and hash of each node's newest layout.
 async fn layouts(servers: &[Server]) -> Vec<(u64, String)> {
     let mut layouts = Vec::new();
@@ -209,7 +216,7 @@ async fn member_in_between_does_not_hide_a_refused_one() {
     start_with(&mut servers, &Release::REFUSED.binary()).await;
     write_keys(&servers[0], "before").await;
     assert!(servers[1].terminate().success());
-    start_with(&mut servers[1..2], &Release::PREVIOUS.binary()).await;
+    start_with_previous_release(&mut servers[1]).await;
 
     assert!(servers[0].terminate().success());
     servers[0].binary = current_binary();
@@ -223,7 +230,7 @@ async fn member_in_between_does_not_hide_a_refused_one() {
     until("gossip shows the old member", async || is_refused(touch(&servers[0], "absent").await)).await;
     assert!(is_refused(touch(&servers[0], "before/0").await));
 
-    start_with(&mut servers[2..], &Release::PREVIOUS.binary()).await;
+    start_with_previous_release(&mut servers[2]).await;
     until("a touch succeeds", async || touch(&servers[0], "before/0").await.0 < 300).await;
     assert_keys(&servers[0], "during", Level::All).await;
 }
