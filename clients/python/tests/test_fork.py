@@ -200,15 +200,15 @@ def test_an_async_child_neither_uses_nor_closes_the_parents_connection(connect: 
 
 def test_a_fork_that_skips_pythons_hooks_is_detected(echo: Client) -> None:
     bucket = echo.bucket("b", JSON)
-    parent = echoed(bucket)
-    # As a server written in C does. `PyDLL` keeps the GIL during the call.
-    # The child would wait forever to hand the GIL to a thread that has asked for it, so no thread may ask.
-    interval = sys.getswitchinterval()
-    sys.setswitchinterval(DEADLINE)
-    try:
-        assert in_child(lambda: echoed(bucket), fork=ctypes.PyDLL(None).fork) != parent
-    finally:
-        sys.setswitchinterval(interval)
+
+    def fork_from_c() -> list[int]:
+        # As a server written in C does. `PyDLL` keeps the GIL during the call.
+        return [echoed(bucket), in_child(lambda: echoed(bucket), fork=ctypes.PyDLL(None).fork)]
+
+    # Such a fork does not reset the GIL, so its child would hang if a thread of the echo server was waiting for it. An
+    # ordinary child has no other thread.
+    parent, child = in_child(fork_from_c)
+    assert parent != child
 
 
 def test_a_child_with_the_process_id_of_an_ancestor_is_detected(echo: Client, monkeypatch: pytest.MonkeyPatch) -> None:
