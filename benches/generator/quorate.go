@@ -106,12 +106,13 @@ func (db quorateRecords) get(key string) (value []byte, version string, err erro
 }
 
 func (db quorateRecords) put(key string, value []byte, version, requestID string) error {
-	headers := []string{"Idempotency-Key", requestID, "Content-Type", "application/octet-stream"}
+	headers := []string{"Idempotency-Key", requestID, "Quorate-Attempt", "first", "Content-Type", "application/octet-stream"}
+	query := "?overwrite=true"
 	if version != "" {
-		headers = append(headers, "Quorate-Context", version, "Quorate-Attempt", "first")
+		headers, query = append(headers, "Quorate-Context", version), ""
 	}
 	return db.send(func(node string) error {
-		_, _, err := call("PUT", node+"/v1/kv/records/"+key, string(value), headers...)
+		_, _, err := call("PUT", node+"/v1/kv/records/"+key+query, string(value), headers...)
 		return err
 	})
 }

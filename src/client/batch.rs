@@ -199,7 +199,7 @@ impl Client {
 }
 
 impl BatchKv for Client {
-    fn send_batch(&self, operations: Vec<Operation>) -> BoxFuture<'_, Result<Vec<BatchResult>, Error>> {
-        Box::pin(self.batch(operations))
+    fn send_batch(&self, operations: Vec<BatchItem>) -> BoxFuture<'_, Result<Vec<BatchResult>, Error>> {
+        Box::pin(self.send_items(operations))
     }
 }

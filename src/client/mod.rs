@@ -543,6 +543,7 @@ impl Client {
             keep_ttl,
             lookup,
             inherits_expiry,
+            overwrites,
         } = request;
         let method = match (&value, &patch) {
             (_, Some(_)) => Method::PATCH,
@@ -570,9 +571,12 @@ impl Client {
         if keep_ttl {
             request.param("keep_ttl", "true");
         }
+        if overwrites {
+            request.param("overwrite", "true");
+        }
         if lookup == AttemptLookup::Never {
             request.param("one_round_trip", "true");
-        } else if (has_new_key || lookup == AttemptLookup::UnlessMerged) && options.context.is_some() {
+        } else if has_new_key || lookup == AttemptLookup::UnlessMerged {
             request.mark_first_attempt();
         }
         if requires_cache {

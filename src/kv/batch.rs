@@ -71,7 +71,7 @@ impl Operation {
 /// A [`Kv`] that sends a batch in fewer requests than it has operations.
 pub(crate) trait BatchKv: Send + Sync {
     /// Like [`batch`]. The outcome of an error applies to every write.
-    fn send_batch(&self, operations: Vec<Operation>) -> BoxFuture<'_, Result<Vec<BatchResult>, Error>>;
+    fn send_batch(&self, operations: Vec<BatchItem>) -> BoxFuture<'_, Result<Vec<BatchResult>, Error>>;
 }
 
 /// An operation with the options that [`Operation`] cannot express.

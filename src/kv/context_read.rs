@@ -5,10 +5,10 @@
 //! could miss the client's own write.
 //!
 //! One read is enough if either level implies the other. Otherwise the second read carries the floor of the first, so
-//! that its context covers both. The Python and TypeScript clients follow the same rule.
+//! that its context covers both. Where it can, an overwrite takes the place of the read at `w`. The Python and TypeScript clients follow the same rule.
 
 use super::near_cache::is_single_replica;
-use super::{Error, ErrorCode, Kv, Outcome, ReadAnswer, ReadOptions, RepairMode};
+use super::{Error, ErrorCode, Kv, Outcome, ReadAnswer, ReadOptions, RepairMode, WriteOptions};
 use crate::platform::request::RequestContext;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::ObjectId;
@@ -71,6 +71,14 @@ impl ContextRead {
             }
             Err(error) => Err(error),
         }
+    }
+}
+
+impl WriteOptions {
+    /// Returns whether an overwrite with these options is as good as a write with the context of a read. It replaces nothing
+    /// on fallbacks. And only replicas that overlap those of another attempt can keep a late copy from replacing more.
+    pub(crate) const fn can_overwrite(&self) -> bool {
+        self.w.overlaps_itself() && !self.sloppy
     }
 }
 

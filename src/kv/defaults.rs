@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::admin::{BucketRules, BucketSpec, BucketView, CacheView, LARGEST_OBJECT, Precondition, parse_blind_writes};
-use super::{Error, ErrorCode};
+use super::{Error, ErrorCode, WriteOptions};
 use crate::protocol::causality::BlindWrites;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::BucketKind;
@@ -46,6 +46,8 @@ pub struct BucketDefaults {
     pub(crate) is_store: bool,
     /// Whether a write without a context replaces only the versions that its replicas have.
     pub(crate) replaces_only_seen: bool,
+    /// Whether a write that needs a context may ask to overwrite instead.
+    pub(crate) accepts_overwrite: bool,
     /// Whether a write without a TTL gets the bucket's own.
     pub(crate) has_ttl: bool,
     /// Longest time for which a cache records the absence of a key.
@@ -63,6 +65,7 @@ impl Default for BucketDefaults {
             max_clock_drift: None,
             is_store: false,
             replaces_only_seen: true,
+            accepts_overwrite: false,
             has_ttl: false,
             negative_ttl: Duration::ZERO,
         }
@@ -87,7 +90,24 @@ impl BucketDefaults {
             !is_cache && !matches!(kind, Some(BucketKind::LastWriteWins | BucketKind::Linearizable));
         let has_ttl = is_cache || rules.ttl.is_some();
         let BucketRules { w, sloppy, .. } = *rules;
-        Self { r, w, sloppy, needs_context, load_timeout, is_store, replaces_only_seen, has_ttl, ..Self::default() }
+        let accepts_overwrite = kind == Some(BucketKind::Siblings) && rules.blind_writes == BlindWrites::Sibling;
+        Self {
+            r,
+            w,
+            sloppy,
+            needs_context,
+            load_timeout,
+            is_store,
+            replaces_only_seen,
+            accepts_overwrite,
+            has_ttl,
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether a write should overwrite in one request, instead of reading a context.
+    pub(crate) fn should_overwrite(&self, write: &WriteOptions) -> bool {
+        self.accepts_overwrite && write.can_overwrite()
     }
 
     /// Adds a cache's `negative_ttl`, which its `ttl` limits.

@@ -286,7 +286,7 @@ impl MockKv {
         let expiry = request.expiry_change();
         request.check_touch_has_expiry(state.buckets.ttl(&state.buckets.stored_id(&request.id).bucket))?;
         let value = if request.is_touch() { Some(super::Value::default()) } else { request.value };
-        let WriteRequest { id, ref options, expires_at, .. } = request;
+        let WriteRequest { id, ref options, expires_at, overwrites, .. } = request;
         let id = &state.buckets.stored_id(&id);
         let counted = quorum_counts(options.w)?;
         let context = self.open_tokens(id, options)?;
@@ -301,7 +301,7 @@ impl MockKv {
                 let detail = "this bucket requires a context on writes; read the key and send its Quorate-Context";
                 return Err(Error::refused(ErrorCode::ContextRequired, detail));
             }
-            None if value.is_none() => Supersedes::Seen,
+            None if value.is_none() || overwrites => Supersedes::Seen,
             None => Supersedes::Tombstones,
         };
         let local = state.objects.get(id).cloned().unwrap_or_default();

@@ -6,9 +6,10 @@
 use std::time::Duration;
 
 use super::admin::{BucketRules, LARGEST_MERGED_OBJECT, LARGEST_OBJECT};
-use super::{Condition, Error, ErrorReason, Kv, Update, Value, WriteAnswer, WriteOptions, check_expiry};
+use super::context_read::uncached;
+use super::{Condition, Error, ErrorReason, Kv, ReadOptions, Update, Value, WriteAnswer, WriteOptions, check_expiry};
 use crate::platform::env::BoxFuture;
-use crate::protocol::causality::ExpiryChange;
+use crate::protocol::causality::{BlindWrites, ExpiryChange};
 use crate::protocol::types::retry::AttemptLookup;
 use crate::protocol::types::{ObjectId, Wall};
 
@@ -80,6 +81,8 @@ pub struct WriteRequest {
     pub(crate) lookup: AttemptLookup,
     /// Whether the put is an update that keeps the expiry which its client read. A node then looks for a newer one.
     pub(crate) inherits_expiry: bool,
+    /// Whether a put without a context replaces the current values, as under `blind_writes=overwrite`.
+    pub(crate) overwrites: bool,
 }
 
 impl WriteRequest {
@@ -98,6 +101,7 @@ impl WriteRequest {
             requires_cache: false,
             lookup: AttemptLookup::Always,
             inherits_expiry: false,
+            overwrites: false,
         }
     }
 
@@ -109,6 +113,9 @@ impl WriteRequest {
 
     /// Returns the rules that apply to this write in a bucket that has `rules`.
     pub(crate) fn rules(&self, rules: BucketRules) -> BucketRules {
+        let overwrites = self.overwrites && rules.blind_writes == BlindWrites::Sibling;
+        let rules = if overwrites { BucketRules { blind_writes: BlindWrites::Overwrite, ..rules } } else { rules };
+
         let max_value = if self.patch.is_some() { LARGEST_MERGED_OBJECT } else { LARGEST_OBJECT };
         let lifted = BucketRules { max_value, max_object: LARGEST_MERGED_OBJECT, max_siblings: u32::MAX, ..rules };
         if self.ignores_limits { lifted } else { rules }
@@ -180,10 +187,19 @@ impl WriteRequest {
 
     /// Skips the read with which a node looks for another attempt of a write that has an idempotency key. A retry that
     /// has its age is still recognised. But if the network or a proxy delivers a copy of the first attempt late, a lagging
-    /// node can apply that again, and so undo a later write. A write with a context in a default bucket never needs this.
+    /// node can apply that again, and so undo a later write. A write to a default bucket never needs this.
     #[must_use]
     pub fn in_one_round_trip(self) -> Self {
         Self { lookup: AttemptLookup::Never, ..self }
+    }
+
+    /// Marks the write as a client does with a new idempotency key. A put without a context then overwrites.
+    #[cfg(feature = "unstable")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn like_a_client(self) -> Self {
+        let overwrites = self.value.is_some() && self.options.context.is_none();
+        Self { lookup: AttemptLookup::UnlessMerged, overwrites, ..self }
     }
 
     /// Adds the time for which the request has waited to its age, if it is a retry.
@@ -195,6 +211,9 @@ impl WriteRequest {
     pub(crate) fn check_fields(&self) -> Result<(), Error> {
         if self.value.is_some() && self.patch.is_some() {
             return Err(Error::bad_parameter("a write has either a value or a patch, not both"));
+        }
+        if self.overwrites && (self.options.context.is_some() || self.value.is_none()) {
+            return Err(Error::bad_parameter("overwrite applies only to a put without a context; remove it"));
         }
         self.check_expiry_change()
     }
@@ -219,6 +238,10 @@ impl WriteRequest {
             let error = Error::bad_parameter(detail).with_reason(ErrorReason::NotLinearizable);
             return Box::pin(async move { Err(error) });
         }
+        if self.overwrites {
+            return Box::pin(self.overwrite_by_parts(kv));
+        }
+
         let Self {
             id,
             value,
@@ -229,6 +252,7 @@ impl WriteRequest {
             keep_ttl: _,
             lookup: _,
             inherits_expiry: _,
+            overwrites: _,
             retry_age: _,
             ignores_limits: _,
             requires_cache: _,
@@ -239,6 +263,14 @@ impl WriteRequest {
             (None, None) => kv.delete(id, options),
             (None, Some(_)) => Box::pin(async { Err(expiring_delete()) }),
         }
+    }
+
+    /// Replaces what a read at the write's level sees.
+    async fn overwrite_by_parts<K: Kv + ?Sized>(mut self, kv: &K) -> Result<WriteAnswer, Error> {
+        let WriteOptions { w, timeout, ref floor, .. } = self.options;
+        let read = uncached(w, ReadOptions { timeout, floor: floor.clone(), ..ReadOptions::default() });
+        self.options.context = Some(kv.get(self.id.clone(), read).await?.context);
+        Self { overwrites: false, ..self }.send_by_parts(kv).await
     }
 }
 

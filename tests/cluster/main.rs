@@ -30,6 +30,8 @@ mod fleet;
 mod hints;
 #[cfg(feature = "rocksdb")]
 mod large_stores;
+#[cfg(all(feature = "cli", feature = "rocksdb", target_os = "linux"))]
+mod late_copies;
 mod layouts;
 mod leaks;
 mod library;

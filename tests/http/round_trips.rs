@@ -22,7 +22,11 @@ async fn write_skips_its_lookup_only_where_a_merge_cancels_copies_or_the_client_
         ("siblings", true, &[], "", true),
         ("siblings", true, &[FIRST, RETRY], "", true),
         ("siblings", true, &[FIRST], "&keep_ttl=true", true),
-        ("siblings", false, &[FIRST], "", true),
+        ("siblings", false, &[FIRST], "", false),
+        ("siblings", false, &[FIRST], "&overwrite=true", false),
+        ("siblings", false, &[FIRST], "&overwrite=true&w=2", true),
+        ("siblings", false, &[], "&overwrite=true", true),
+        ("siblings", false, &[FIRST, RETRY], "&overwrite=true", true),
         ("lww", true, &[FIRST], "", true),
         ("lww", false, &[], "&one_round_trip=true", false),
         ("lww", false, &[RETRY], "&one_round_trip=true", true),
@@ -56,5 +60,25 @@ async fn write_skips_its_lookup_only_where_a_merge_cancels_copies_or_the_client_
 
     let misspelt = cluster.send(0, "PUT", "/v1/kv/lww/k", &[("Quorate-Attempt", "1")], b"").await;
     assert_eq!(misspelt.problem(), "bad_parameter");
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn overwrite_replaces_siblings_unless_the_bucket_rejects_blind_writes() {
+    let cluster = three_nodes().await;
+    for (node, value) in [b"a", b"b"].into_iter().enumerate() {
+        assert_eq!(cluster.send(node, "PUT", "/v1/kv/plain/k?timeout=20s", &[], value).await.status, 204);
+    }
+    let conflict = cluster.send(2, "GET", "/v1/kv/plain/k?timeout=20s", &[], b"").await;
+    assert_eq!(conflict.status, 409);
+
+    let path = "/v1/kv/plain/k?overwrite=true&timeout=20s";
+    let context = [("Quorate-Context", conflict.header("quorate-context").unwrap())];
+    assert_eq!(cluster.send(2, "PUT", path, &context, b"c").await.problem(), "bad_parameter");
+    assert_eq!(cluster.send(2, "PUT", path, &[], b"c").await.status, 204);
+    assert_eq!(cluster.send(0, "GET", "/v1/kv/plain/k?timeout=20s", &[], b"").await.status, 200);
+
+    assert_eq!(cluster.set(0, "strict", &json!({"blind_writes": "reject"})).await.status, 201);
+    assert_eq!(cluster.send(0, "PUT", "/v1/kv/strict/k?overwrite=true", &[], b"c").await.status, 428);
     cluster.end().await;
 }

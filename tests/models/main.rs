@@ -25,6 +25,7 @@ mod fleet;
 mod gc;
 mod generations;
 mod handoff;
+mod late_copies;
 mod linearizable;
 #[cfg(feature = "unstable")]
 mod one_cluster;

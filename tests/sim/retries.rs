@@ -1,9 +1,11 @@
-//! A retry is never applied twice unnoticed, in any kind of bucket (I-RETRY).
+//! Neither a retry nor a late copy applies a request again, in any kind of bucket (I-RETRY, I-LATE).
 
 use std::sync::Mutex;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate::kv::ErrorReason;
+use quorate::kv::admin::BucketAdmin as _;
 use quorate::options::{WriteOptions, WriteRequest};
 use quorate::platform::env::unstable;
 use quorate::platform::transport::CallError;
@@ -300,5 +302,99 @@ fn first_attempt_that_was_cut_off_is_cancelled_after_the_log_has_filled() {
             merged == (OTHERS + 1).to_string()
         };
         assert_needs_rule(skew_ms, unstable::IGNORE_RETRY_AGE, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
+    }
+}
+
+/// Returns whether a late copy of request 0 leaves the key as it is, through each of the `machines`.
+async fn late_copy_changes_nothing(world: &World, kind: Kind, machines: &[usize]) -> bool {
+    let before = world.read(machines[0], key()).await.unwrap();
+    for &machine in machines {
+        let late = submit(world, machine, kind.write(0).like_a_client()).await;
+        if late == Ok(false) || world.read(machines[0], key()).await.unwrap() != before {
+            return false;
+        }
+        assert!(late.is_ok() || late.is_err_and(|error| error.outcome == Outcome::Unknown), "{kind:?}");
+    }
+    true
+}
+
+#[test]
+fn busy_key_remembers_a_retry_when_all_nodes_restart() {
+    for kind in Kind::ALL.into_iter().filter(|kind| !matches!(kind, Kind::CachePut | Kind::CacheIncrement)) {
+        let scenario = async |time: SimTime, bug| {
+            let (world, machines) = start(time, kind, with_bug(bug)).await;
+            submit(&world, machines[1], kind.write(0).with_retry_age(SECOND)).await.unwrap();
+            write_others(&world, machines[1], kind).await;
+            for machine in machines {
+                world.kill(machine);
+                world.revive(machine).await;
+                time.sleep(5 * SECOND).await;
+            }
+            late_copy_changes_nothing(&world, kind, &machines).await
+        };
+        assert_needs_rule(kind, unstable::IGNORE_RETRY_AGE, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
+    }
+}
+
+#[test]
+fn repeat_of_a_first_attempt_that_a_busy_key_has_forgotten_is_refused() {
+    for kind in Kind::ALL {
+        let scenario = async |time: SimTime, bug| {
+            let (world, machines) = start(time, kind, with_bug(bug)).await;
+            submit(&world, machines[1], kind.write(0).like_a_client()).await.unwrap();
+            write_others(&world, machines[1], kind).await;
+            late_copy_changes_nothing(&world, kind, &machines).await
+        };
+        assert_needs_rule(kind, unstable::IGNORE_RETRY_AGE, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
+    }
+}
+
+#[test]
+fn owner_that_was_cut_off_asks_for_the_requests_that_it_has_missed() {
+    for kind in Kind::ALL {
+        for delay in [SECOND, 5 * SECOND] {
+            let scenario = async |time: SimTime, bug| {
+                let (world, [first, second, ..]) = start(time, kind, with_bug(bug)).await;
+                world.isolate(&[first]).await;
+                submit(&world, second, kind.write(0).like_a_client()).await.unwrap();
+                write_others(&world, second, kind).await;
+                world.heal();
+                time.sleep(delay).await;
+                late_copy_changes_nothing(&world, kind, &[first]).await
+            };
+            let holds = |bug| sim(1, |time| Box::pin(scenario(time, bug)));
+            assert_needs_rule((kind, delay), unstable::IGNORE_RETRY_AGE, holds);
+        }
+    }
+}
+
+#[test]
+fn late_copy_does_not_undo_a_purge() {
+    for kind in Kind::ALL {
+        let scenario = async |time: SimTime, bug| {
+            let (world, machines) = start(time, kind, with_bug(bug)).await;
+            submit(&world, machines[1], kind.write(0).like_a_client()).await.unwrap();
+            let bucket = if kind == Kind::BackedCache { id("store", "k").bucket } else { key().bucket };
+            world.cluster.node(0).unwrap().purge_bucket(bucket, 30 * SECOND).await.unwrap();
+            time.sleep(5 * SECOND).await;
+            late_copy_changes_nothing(&world, kind, &machines).await
+        };
+        assert_needs_rule(kind, unstable::IGNORE_RETRY_AGE, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
+    }
+}
+
+#[test]
+fn key_with_a_thousand_writes_a_second_refuses_no_first_attempt() {
+    const WRITES: u32 = 3000;
+    for kind in Kind::ALL {
+        sim(1, |time| async move {
+            let (world, machines) = start(time, kind, with_bug(None)).await;
+            let write = async |number: u32| {
+                time.sleep(number * SECOND / 1000).await;
+                let (machine, request) = (machines[number as usize % 4], kind.write(number).like_a_client());
+                assert_eq!(submit(&world, machine, request).await, Ok(false), "{kind:?}: write {number}");
+            };
+            join_all((0..WRITES).map(write)).await;
+        });
     }
 }

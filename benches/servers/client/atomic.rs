@@ -44,7 +44,7 @@ impl Client {
         };
         let (head, _) = http::call_with_headers(socket, "GET", &format!("/v1/kv/{target}"), "", &[]).await?;
         let context = http::header(&head, "quorate-context")?;
-        let headers = format!("Quorate-Context: {context}\r\nQuorate-Attempt: first\r\n{}", idempotency_header());
+        let headers = format!("Quorate-Context: {context}\r\n{}", idempotency_header());
         self.send_with("PUT", target, &headers, value).await
     }
 

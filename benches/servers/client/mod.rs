@@ -118,10 +118,10 @@ async fn configure_bucket(socket: &mut Socket) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Returns the header that the shipped clients add to every write, with a new key of the usual length.
+/// Returns the headers that the shipped clients add to every write, with a new key of the usual length.
 pub(crate) fn idempotency_header() -> String {
     static NEXT: AtomicU64 = AtomicU64::new(0);
-    format!("Idempotency-Key: {:032x}\r\n", NEXT.fetch_add(1, Ordering::Relaxed))
+    format!("Idempotency-Key: {:032x}\r\nQuorate-Attempt: first\r\n", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 fn object_path(key: &str) -> String {

@@ -31,6 +31,7 @@ pub(super) mod list;
 mod missing_regions;
 pub(crate) mod object_route;
 mod operation;
+pub(crate) mod other_attempts;
 pub(crate) mod pending;
 pub(crate) mod predecessors;
 mod put;

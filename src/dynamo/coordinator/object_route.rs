@@ -162,6 +162,7 @@ impl ObjectRoute {
             fallback_for: None,
             replaces: None,
             first_attempt: None,
+            skipped_lookup: None,
             expiry: ExpiryChange::Replace,
             behind: Duration::ZERO,
         }

@@ -152,6 +152,11 @@ impl QuorumWrite {
         kind.data_type().is_some() || kind == BucketKind::Siblings && self.is_blind_delete()
     }
 
+    /// Returns whether the write's acks come from a replica of every earlier write at its level.
+    pub(super) const fn confirms_version(&self) -> bool {
+        self.w.overlaps_itself() && !self.sloppy
+    }
+
     /// Returns whether the write supersedes whatever its coordinator stores, as a delete without a context does.
     pub(super) fn is_blind_delete(&self) -> bool {
         matches!(self.supersedes, Supersedes::Seen)

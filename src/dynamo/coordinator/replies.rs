@@ -43,9 +43,11 @@ pub(crate) fn classify_replica_error(error: &ReplicaError) -> NoVote {
 pub(super) fn not_applied_error(error: &ReplicaError) -> Error {
     let code = match error {
         // `TooOld` refers to the local hint that the write would merge with, so another node may accept the write.
-        ReplicaError::Damaged | ReplicaError::HintUnreadable | ReplicaError::Syncing | ReplicaError::TooOld(_) => {
-            ErrorCode::ReplicasFailed
-        }
+        ReplicaError::Damaged
+        | ReplicaError::HintUnreadable
+        | ReplicaError::Syncing
+        | ReplicaError::TooOld(_)
+        | ReplicaError::NeedsLookup => ErrorCode::ReplicasFailed,
         ReplicaError::ReadOnly(_) => ErrorCode::ReadOnly,
         ReplicaError::NoRoom => ErrorCode::DiskFull,
         ReplicaError::HintsFull => ErrorCode::HintsFull,

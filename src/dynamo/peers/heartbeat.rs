@@ -181,6 +181,7 @@ async fn on_heartbeat_reply(
     peers.degradation().on_reply(peers, store, answer.from.boot, beat.state);
 
     let flags = PeerFlags::from_bits(beat.state);
+    peers.inner.cuts.on_heartbeat_reply(store, flags.has_hints_for_recipient, now);
     let up = peers.up();
     let before = up.get(store);
     let same_process =

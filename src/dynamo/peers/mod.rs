@@ -13,6 +13,7 @@
 mod addresses;
 mod clocks;
 mod contact;
+mod cuts;
 mod degradation;
 mod distances;
 mod extensions;
@@ -248,6 +249,7 @@ struct Inner {
     latencies: Mutex<BTreeMap<StoreId, LatencyWindow>>,
     /// The time at which each member last answered a request.
     last_replies: Mutex<BTreeMap<StoreId, Mono>>,
+    cuts: cuts::Cuts,
     distances: distances::DistanceTracker,
     clocks: Mutex<clocks::Clocks>,
     contact: contact::MajorityContact,
@@ -317,6 +319,7 @@ impl Peers {
             degradation: degradation::Degradation::new(),
             latencies: Mutex::default(),
             last_replies: Mutex::default(),
+            cuts: cuts::Cuts::default(),
             distances: distances::DistanceTracker::default(),
             clocks: Mutex::new(clocks::Clocks::new(max_clock_drift)),
             contact: contact::MajorityContact::default(),
@@ -453,6 +456,7 @@ impl Peers {
             beating.remove(&store);
             self.detector().forget(store);
             self.degradation().lock().forget(store);
+            self.inner.cuts.forget(store);
             self.inner.distances.forget(store);
             self.inner.clocks.lock().forget(store);
             self.inner.contact.forget(store);

@@ -56,6 +56,9 @@ pub enum ReplicaError {
     /// The deadline passed before a version was assigned. Nothing was written.
     #[error("the deadline passed before the write started")]
     TooLate,
+    /// The write has skipped the read that looks for another attempt, and needs it. Nothing was written.
+    #[error("the replicas must first be checked for an earlier attempt")]
+    NeedsLookup,
     /// The record is damaged.
     #[error("the record cannot be decoded: {0}")]
     Malformed(String),
@@ -96,7 +99,7 @@ impl ReplicaError {
     pub(crate) fn refusal(&self) -> RefusalCode {
         match self {
             Self::Damaged | Self::HintUnreadable => RefusalCode::Damaged,
-            Self::Syncing => RefusalCode::Syncing,
+            Self::Syncing | Self::NeedsLookup => RefusalCode::Syncing,
             Self::ReadOnly(_) => RefusalCode::ReadOnly,
             Self::NoRoom => RefusalCode::NoRoom,
             Self::HintsFull => RefusalCode::HintsFull,

@@ -643,7 +643,7 @@ impl Shard {
         self.identity.renew(Renewal::RolledBack)
     }
 
-    /// Merges an object, and returns whether the result has a sibling that the object had not seen.
+    /// Merges an object, and returns whether the result has a sibling, or an attempt of its write, that it had not seen.
     pub(super) fn merge(
         &self,
         loaded: &mut BTreeMap<Bytes, Loaded>,
@@ -672,6 +672,7 @@ impl Shard {
 
         self.conflicts.record(&place.stored, &entry.object, &incoming, || self.env.clock.now());
         self.leads.record(&place.stored, &entry.object, &incoming);
+        self.requests.record_merge(place, &entry.object, &incoming);
         let merged = entry.object.merge(&incoming, &request.rules);
         self.count_dot_collisions(place.partition, &merged);
 
@@ -684,7 +685,9 @@ impl Shard {
             entry.set_dirty(digest_of_record(&record), record, place, request.class);
         }
 
-        Ok(entry.object.has_unseen(|dot| incoming.context().covers(dot), || self.identity.clock().time().estimate()))
+        let now = || self.identity.clock().time().estimate();
+        Ok(entry.object.has_unseen(|dot| incoming.context().covers(dot), now)
+            || entry.object.has_other_attempt_of(&incoming))
     }
 
     /// Counts and logs dots that appeared with two different values.

@@ -12,11 +12,11 @@ use super::requests::list::NextKeys;
 use super::secondary::{IndexSet, SharedIndexes};
 use super::upkeep::census::Census;
 use super::upkeep::gc::GcStates;
-use super::{ConflictLog, Health, Identity, IsolatedWrites, ReplicaOptions};
+use super::{ConflictLog, Health, Identity, IsolatedWrites, ReplicaOptions, RequestLog, UnconfirmedVersions};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
-use crate::protocol::types::PartitionId;
+use crate::protocol::types::{PartitionId, Wall};
 
 /// Each shard has a clone, which refers to the same state.
 #[derive(Clone)]
@@ -31,6 +31,8 @@ pub(super) struct Shared {
     pub(super) change_logs: Arc<ChangeLogs>,
     pub(super) isolated_writes: IsolatedWrites,
     pub(super) conflicts: ConflictLog,
+    pub(super) requests: RequestLog,
+    pub(super) unconfirmed: UnconfirmedVersions,
     pub(super) snapshotting: Arc<Snapshotting>,
     pub(super) observers: Observers,
     pub(super) next_keys: Arc<NextKeys>,
@@ -53,7 +55,12 @@ impl Shared {
         let hints = Arc::new(hints::open(&*storage, options)?);
         metrics.hints.unreadable.inc_by(hints.unreadable());
 
+        let has_restarted = identity.generation() > 1;
+        let last_earlier_write = if has_restarted { env.clock.wall() + options.max_clock_drift } else { Wall(0) };
+
         Ok(Self {
+            requests: RequestLog::new(env, options, identity.boot(), has_restarted),
+            unconfirmed: UnconfirmedVersions::new(last_earlier_write),
             isolated_writes: IsolatedWrites::load(&*storage)?,
             gc_states: Arc::new(GcStates::open(&*storage, options.partitions)?),
             census: Arc::new(Census::open(&*storage, identity.boot(), options.partitions)?),

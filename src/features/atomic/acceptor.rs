@@ -3,7 +3,7 @@
 use super::Proposer;
 use super::messages::{VoteReply, VoteRequest};
 use crate::dynamo::peers::Caller;
-use crate::dynamo::replica::{MergeCause, MergeRequest, Vote};
+use crate::dynamo::replica::{KeyMemory, LoggedRequest, MergeCause, MergeRequest, Place, RequestLog, Vote};
 use crate::platform::transport::messages::{RefusalCode, RefusalReply};
 use crate::protocol::causality::{Dot, encode_object};
 use crate::protocol::gc::Epoch;
@@ -20,6 +20,12 @@ impl Proposer {
         reply.unwrap_or_else(|refusal| VoteReply { refusal: Some(refusal), ..VoteReply::default() })
     }
 
+    /// Records the requests of a proposal that this node has stored, and that may therefore be chosen (I-LATE).
+    pub(super) fn log_requests(&self, place: &Place, ids: &[u64]) {
+        let log = RequestLog::of(&self.inner.replica);
+        ids.iter().for_each(|id| log.record(LoggedRequest::at(*id, KeyMemory::History, place)));
+    }
+
     /// Merges the request's object and votes. `newest` is the newest layout version that `sender` knows.
     pub(super) async fn vote(
         &self,
@@ -27,7 +33,8 @@ impl Proposer {
         newest: u64,
         request: VoteRequest,
     ) -> Result<VoteReply, RefusalReply> {
-        let VoteRequest { target, record, epoch, actor, stamp, flush, layouts, read_layout, is_locked } = request;
+        let VoteRequest { target, record, epoch, actor, stamp, flush, layouts, read_layout, is_locked, requests } =
+            request;
         // Register as in flight before reading the layouts; see `InFlightOps`.
         let _guard = self.inner.layout_manager.in_flight().take();
         let Some(snapshot) = self.inner.layout_manager.snapshot() else {
@@ -44,6 +51,7 @@ impl Proposer {
         if snapshot.validate_read(named(&[read_layout]), partition, bucket).is_err() {
             layouts.retain(|layout| *layout != read_layout);
         }
+        let place = found.place.clone();
         let merge = MergeRequest {
             place: found.place,
             record: record.clone(),
@@ -57,6 +65,7 @@ impl Proposer {
         match self.inner.replica.vote(merge, Dot::new(ActorId(actor), Stamp(stamp))).await {
             Ok(Vote::Granted(object)) => {
                 self.inner.seen_locks.record(&found.id, is_locked, || self.inner.env.clock.now());
+                self.log_requests(&place, &requests);
                 Ok(VoteReply { record: object.as_ref().map(encode_object).filter(|own| *own != record), ..reply })
             }
             Ok(Vote::Outranked(Stamp(highest))) => Ok(VoteReply { outranked_by: Some(highest), ..reply }),

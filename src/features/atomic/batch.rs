@@ -11,7 +11,7 @@ use crate::datatypes::atomic::{Applied, Attempts, Moment, Register, Version};
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::time_left;
 use crate::dynamo::coordinator::write_memory::WriteMemory;
-use crate::dynamo::replica::{LocalRead, Phase, ReplicaError};
+use crate::dynamo::replica::{KeyMemory, LocalRead, LoggedRequest, Phase, ReplicaError, RequestLog};
 use crate::kv::{Counted, Error, ErrorCode, Outcome};
 use crate::platform::env::bugs;
 use crate::platform::env::compute::compute;
@@ -74,6 +74,8 @@ pub(super) struct Batch<'a> {
     is_claimed: bool,
     has_prepared: bool,
     attempts: Attempts,
+    /// The IDs of the requests that the current proposal applies. Empty during a prepare.
+    requests: Vec<u64>,
     /// The timestamp that this node's ballot must not be below.
     min_ballot: Stamp,
     level: Level,
@@ -89,6 +91,7 @@ impl<'a> Batch<'a> {
             is_claimed: false,
             has_prepared: false,
             attempts: Attempts::new(proposer.inner.me.bits() as u64),
+            requests: Vec::new(),
             min_ballot: operations.iter().map(|queued| queued.min_ballot).max().unwrap_or_default(),
             level: operations.first().map_or(Level::Quorum, |queued| queued.plan.level),
             began: proposer.inner.env.clock.now(),
@@ -179,6 +182,8 @@ impl<'a> Batch<'a> {
         }
         let (proposal, results) =
             self.execute(&located, &adopted.object, adopted.ballot, attempt, gc_epoch, time).await?;
+        let executed = self.operations.iter().zip(&results).filter(|(_, applied)| applied.blocker().is_none());
+        self.requests = executed.filter_map(|(queued, _)| queued.plan.client_request()).collect();
         let sent = self.store_proposal(&located, &requirement, &adopted, proposal, gc_epoch).await;
         let (mut votes, _) = sent.inspect_err(|_| self.attempts.withdraw(attempt))?;
         proposer.inner.metrics.atomic.proposals.inc();
@@ -231,6 +236,7 @@ impl<'a> Batch<'a> {
     async fn prepare(&mut self, located: &Arc<ObjectRoute>, requirement: &Requirement) -> Result<Adopted, RoundError> {
         self.proposer.inner.metrics.atomic.prepares.inc();
         self.has_prepared = true;
+        self.requests.clear();
         let phase = Phase::Prepare(self.min_ballot);
         let (mut votes, mut object) =
             self.add_sibling(located, requirement, Payload::promise(), VersionVector::new(), phase).await?;
@@ -261,6 +267,14 @@ impl<'a> Batch<'a> {
                 let _ = late
                     .reply
                     .send(Progress::Done(Err(self.proposer.coordinator().client_error(&ReplicaError::TooLate))));
+            }
+
+            // Later, the log also has this batch's own proposals.
+            for Queued { plan, .. } in &mut self.operations {
+                let Some(id) = plan.client_request() else { continue };
+                let request = LoggedRequest::at(id, KeyMemory::History, &located.place);
+                let claimed = &mut plan.operation.first_attempt;
+                *claimed = RequestLog::of(&inner.replica).first_attempt(request, *claimed);
             }
         }
         for first in self.operations.iter_mut().filter_map(|queued| queued.plan.operation.first_attempt.as_mut()) {
@@ -353,8 +367,17 @@ impl<'a> Batch<'a> {
         let is_locked = write.object.is_locked();
         inner.seen_locks.record(self.id, is_locked, || inner.env.clock.now());
         let is_bundled = self.operations.iter().any(|queued| queued.plan.operation.step().is_some());
-        let candidate =
-            Candidate { record: write.record, dot: write.dot, epoch: write.epoch, flush, is_locked, is_bundled };
+        let requests = std::mem::take(&mut self.requests);
+        self.proposer.log_requests(&located.place, &requests);
+        let candidate = Candidate {
+            record: write.record,
+            dot: write.dot,
+            epoch: write.epoch,
+            flush,
+            is_locked,
+            is_bundled,
+            requests,
+        };
         let mut votes = VoteCollector::new(self.proposer, located, requirement.clone(), candidate, recorder);
         votes.count_local_commit(commit);
         Ok((votes, write.object))

@@ -43,6 +43,9 @@ pub(crate) struct VoteRequest {
     /// Whether the record's proposal has a transaction's lock.
     #[prost(bool, tag = "9")]
     pub(crate) is_locked: bool,
+    /// The IDs of the requests that the proposal applies.
+    #[prost(fixed64, repeated, tag = "10")]
+    pub(crate) requests: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]

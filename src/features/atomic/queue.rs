@@ -11,9 +11,10 @@ use super::Proposer;
 use super::batch::Batch;
 use super::lock_waits::{LockWait, Parked, order_for_release};
 use super::{AtomicPlan, AtomicResult};
+use crate::datatypes::atomic::Action;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::withdrawal::{Interrupted, Withdrawal};
-use crate::dynamo::replica::Claim;
+use crate::dynamo::replica::{Claim, KeyMemory, LoggedRequest};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::request::RequestContext;
 use crate::protocol::quorum::Level;
@@ -40,6 +41,14 @@ pub(super) enum Progress {
     Done(Result<AtomicResult, Error>),
     /// The key is locked, and the operation waits for the release.
     Parked(Box<LockWait>),
+}
+
+impl AtomicPlan {
+    /// Returns the ID of a request that a client or a proxy may repeat. A Redis client's commands get theirs from the node.
+    pub(super) fn client_request(&self) -> Option<u64> {
+        let request = self.operation.idempotency?;
+        (!matches!(self.operation.action, Action::Redis(_))).then_some(request.id)
+    }
 }
 
 impl Queued {
@@ -80,6 +89,13 @@ impl Proposer {
         // A proposer in any region can serve a majority.
         let withdrawal = Withdrawal { coordinator: self.coordinator(), located, level: Level::Quorum };
         withdrawal.check()?;
+        if let Some(id) = plan.client_request()
+            && self.coordinator().may_have_missed_requests(located)
+        {
+            let request = LoggedRequest::at(id, KeyMemory::History, &located.place);
+            Box::pin(self.coordinator().ask_for_other_attempts(located, request, Level::Quorum, deadline)).await?;
+        }
+
         let (reply, mut replied) = oneshot::channel();
         let mut claimed = Claim::default();
         let route_hash = (origin.bits() ^ self.inner.me.bits() >> 16) as u16;

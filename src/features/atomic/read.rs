@@ -74,7 +74,15 @@ impl Proposer {
             let requirement = self.votes_needed(&located, plan.level).map_err(|_| any_ballot)?;
             let record = encode_object(object);
             let is_locked = object.is_locked();
-            let candidate = Candidate { record, dot: highest.dot, epoch, flush: false, is_locked, is_bundled: false };
+            let candidate = Candidate {
+                record,
+                dot: highest.dot,
+                epoch,
+                flush: false,
+                is_locked,
+                is_bundled: false,
+                requests: Vec::new(),
+            };
             let mut votes = VoteCollector::new(self, &Arc::new(located), requirement, candidate, None);
             Box::pin(votes.collect(deadline)).await.map_err(|_| any_ballot)?;
             counted = votes.counted();

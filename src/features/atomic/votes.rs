@@ -35,6 +35,8 @@ pub(super) struct Candidate {
     pub(super) is_locked: bool,
     /// Whether it is a step of a transaction, whose requests can share messages.
     pub(super) is_bundled: bool,
+    /// The IDs of the requests that a proposal applies.
+    pub(super) requests: Vec<u64>,
 }
 
 /// The reason that a candidate has no majority.
@@ -145,7 +147,7 @@ impl VoteCollector {
     fn request_vote(&mut self, owner: StoreId, budget: std::time::Duration) {
         let proposer = self.proposer.clone();
         let located = &self.located;
-        let Candidate { record, dot, epoch, flush, is_locked, is_bundled } = &self.candidate;
+        let Candidate { record, dot, epoch, flush, is_locked, is_bundled, requests } = &self.candidate;
         let request = VoteRequest {
             target: located.target(),
             record: record.clone(),
@@ -156,6 +158,7 @@ impl VoteCollector {
             layouts: located.snapshot.live(),
             read_layout: located.snapshot.read_version(),
             is_locked: *is_locked,
+            requests: requests.clone(),
         };
         if owner == proposer.inner.me {
             let newest = located.version();

@@ -210,6 +210,7 @@ impl Cache {
             None if operation.first_attempt.is_some_and(|first| self.may_have_forgotten(first, [record])) => {
                 return Err(Error::retry_too_old());
             }
+            None if request.is_some_and(|request| self.table.has_stored(request)) => return Err(Error::retry_too_old()),
             None => {}
             Some(0) => {
                 let output = match (&operation.action, &current) {

@@ -205,6 +205,9 @@ pub(crate) struct Probe {
     /// A record up to this version is returned as a marker.
     #[prost(uint64, tag = "2")]
     pub(crate) values_after: u64,
+    /// The hash of the write that the sender is about to make, or zero.
+    #[prost(fixed64, tag = "3")]
+    pub(crate) request: u64,
 }
 
 impl Extension for Probe {
@@ -221,6 +224,9 @@ pub(crate) struct ProbeReply {
     pub(crate) missed_write: u64,
     #[prost(message, repeated, tag = "3")]
     pub(crate) watermarks: Vec<Watermark>,
+    /// Whether the node has stored the probe's request.
+    #[prost(bool, tag = "4")]
+    pub(crate) has_request: bool,
 }
 
 /// A version up to which an owner may have missed writes to any key.

@@ -26,6 +26,8 @@ pub(super) struct Probed {
     pub(super) records: Vec<(StoreId, CacheRecord)>,
     /// The version of the key's latest write that any node reported.
     pub(super) written: u64,
+    /// Whether a node has stored the request that the probe named.
+    pub(super) has_request: bool,
     /// For each owner, a version up to which it may have missed writes that are no longer recorded.
     watermarks: BTreeMap<StoreId, u64>,
 }
@@ -39,13 +41,25 @@ impl Cache {
         values_after: u64,
         timeout: Duration,
     ) -> Probed {
+        self.probe_for_write(target, nodes, values_after, NO_REQUEST, timeout).await
+    }
+
+    /// Like [`Cache::probe`], and also asks whether the nodes have stored `request`.
+    pub(super) async fn probe_for_write(
+        &self,
+        target: &Target,
+        nodes: impl IntoIterator<Item = StoreId>,
+        values_after: u64,
+        request: u64,
+        timeout: Duration,
+    ) -> Probed {
         let query = async |node| {
             let is_local = self.local_owners(target).any(|owner| owner == node);
             let values_after = if is_local { values_after } else { u64::MAX };
             let reply = if node == self.me {
-                self.probe_here(target, values_after)
+                self.probe_here(target, values_after, request)
             } else {
-                self.peers.send(node, &Probe { key: target.to_wire(), values_after }, timeout).await.ok()?
+                self.peers.send(node, &Probe { key: target.to_wire(), values_after, request }, timeout).await.ok()?
             };
             Some((node, is_local, reply))
         };
@@ -54,6 +68,7 @@ impl Cache {
         let mut probed = Probed { is_incomplete: replies.iter().any(Option::is_none), ..Probed::default() };
         for (node, is_local, reply) in replies.into_iter().flatten() {
             probed.replies += 1;
+            probed.has_request |= reply.has_request;
             let written = reply.record.as_ref().map_or(0, |record| record.written);
             probed.written = probed.written.max(written).max(reply.missed_write);
             for Watermark { owner, version } in reply.watermarks {
@@ -69,7 +84,7 @@ impl Cache {
         probed
     }
 
-    pub(super) fn probe_here(&self, target: &Target, values_after: u64) -> ProbeReply {
+    pub(super) fn probe_here(&self, target: &Target, values_after: u64, request: u64) -> ProbeReply {
         let record = self.table.peek(target).map(|entry| {
             if entry.record.version > values_after {
                 entry.to_wire(self.env.clock.now())
@@ -79,7 +94,12 @@ impl Cache {
         });
         let missed = self.missed_writes();
         let watermarks = missed.watermarks().map(|(owner, version)| Watermark { owner: store_to_wire(owner), version });
-        ProbeReply { record, missed_write: missed.version_of(target.token), watermarks: watermarks.collect() }
+        ProbeReply {
+            record,
+            missed_write: missed.version_of(target.token),
+            watermarks: watermarks.collect(),
+            has_request: self.table.has_stored(request),
+        }
     }
 
     /// Fetches a missing entry from the other owners, or checks a suspect one. Unreachable nodes are ignored, because the

@@ -57,7 +57,7 @@ impl Cache {
 
     async fn handle_probe(self: Arc<Self>, _: Caller, message: Probe) -> ProbeReply {
         let target = self.shared_target(&message.key);
-        target.map(|target| self.probe_here(&target, message.values_after)).unwrap_or_default()
+        target.map(|target| self.probe_here(&target, message.values_after, message.request)).unwrap_or_default()
     }
 
     async fn handle_lookup(self: Arc<Self>, caller: Caller, message: Lookup) -> LookupReply {

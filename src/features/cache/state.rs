@@ -23,6 +23,7 @@ use super::table::Table;
 use super::unconfirmed::{LEAD, UnconfirmedWrites};
 use crate::dynamo::cluster::{BucketSettingsManager, LayoutManager, NodeContext};
 use crate::dynamo::peers::Peers;
+use crate::dynamo::replica::RequestLog;
 use crate::platform::env::{Env, bugs};
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::StorageError;
@@ -91,7 +92,7 @@ impl Cache {
             metrics: Arc::clone(metrics),
             me: hello.store,
             boot: hello.boot,
-            table: Table::new(env, suspicion, metrics, options.size),
+            table: Table::new(env, suspicion, RequestLog::of(replica).clone(), metrics, options.size),
             contacts,
             catalog_changed: Notify::new(),
             revalidations: Semaphore::new(MAX_REVALIDATIONS),

@@ -11,6 +11,8 @@ use super::entry::Entry;
 use super::memory::{self, KeyRef, Memory, OwnedKey};
 use super::messages::{CacheRecord, LookupOutcome};
 use super::suspicion::Suspicion;
+use super::write::NO_REQUEST;
+use crate::dynamo::replica::{KeyMemory, LoggedRequest, RequestLog};
 use crate::kv::cache::{LEASE_TIME, MAX_LOAD_TIME};
 use crate::kv::{Error, ErrorCode};
 use crate::platform::env::{Env, bugs};
@@ -103,6 +105,7 @@ pub(super) struct Table {
     permits: Arc<Semaphore>,
     max_entry_size: u64,
     pub(super) suspicion: Suspicion,
+    requests: RequestLog,
     env: Env,
 }
 
@@ -116,7 +119,7 @@ fn rank(record: &CacheRecord) -> (u64, bool, &[u8]) {
 }
 
 impl Table {
-    pub(super) fn new(env: &Env, suspicion: Suspicion, metrics: &Metrics, bytes: usize) -> Self {
+    pub(super) fn new(env: &Env, suspicion: Suspicion, requests: RequestLog, metrics: &Metrics, bytes: usize) -> Self {
         let stripes = (0..STRIPES).map(|_| Mutex::default()).collect();
         Self {
             memory: memory::with_capacity(bytes, metrics.cache.evictions.clone()),
@@ -124,6 +127,7 @@ impl Table {
             permits: Arc::new(Semaphore::new(MAX_LOADS)),
             max_entry_size: memory::max_entry_size(bytes),
             suspicion,
+            requests,
             env: env.clone(),
         }
     }
@@ -331,12 +335,20 @@ impl Table {
         validated: u64,
         now: Mono,
     ) -> bool {
+        if let Some(&request) = record.requests.first().filter(|request| **request != NO_REQUEST) {
+            self.requests.record(LoggedRequest::new(request, KeyMemory::Cache, 0));
+        }
         if self.has_newer(target, &record) {
             return true;
         }
         stripe.invalidations += 1;
         stripe.grants.remove(&owned_key(target));
         self.set(target, &Entry::new(record, target.partition, validated, now), now)
+    }
+
+    /// Returns whether this node has stored a write, even if its key has since forgotten it or been evicted (I-LATE).
+    pub(super) fn has_stored(&self, request: u64) -> bool {
+        request != NO_REQUEST && self.requests.find(LoggedRequest::new(request, KeyMemory::Cache, 0).id).is_some()
     }
 
     /// Returns whether the key's entry supersedes `record`.

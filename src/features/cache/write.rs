@@ -11,6 +11,7 @@ use super::entry::{KEEP_FOR_RELOAD_MS, answer_of, record_of};
 use super::invalidate::{Required, owner_wait};
 use super::messages::CacheRecord;
 use super::redeliver::Redelivery;
+use super::revalidate::Probed;
 use super::settings::ttl_required;
 use super::state::Cache;
 use super::table::MAX_REQUESTS;
@@ -141,7 +142,9 @@ impl Cache {
         let started = self.contacts.tick();
         let wait = owner_wait(options.timeout);
         let owners: Vec<_> = self.local_owners(target).filter(|owner| self.is_awaited(*owner)).collect();
-        let mut records = self.probe(target, owners, u64::MAX, wait).await.records;
+        let Probed { mut records, has_request, .. } =
+            self.probe_for_write(target, owners, u64::MAX, request.unwrap_or(NO_REQUEST), wait).await;
+        let has_request = has_request && !self.env.buggify.breaks(bugs::CACHE_APPLIES_RETRY);
         let is_retry = request.is_some_and(|id| records.iter().any(|(_, known)| known.requests.contains(&id)))
             && !self.env.buggify.breaks(bugs::CACHE_APPLIES_RETRY);
         if is_retry {
@@ -155,8 +158,8 @@ impl Cache {
             if !(fetched.is_marker() && record.value.is_some() && fetched.requests.first() == request.as_ref()) {
                 return Ok((fetched, true));
             }
-        } else if first_attempt
-            .is_some_and(|first| self.may_have_forgotten(first, records.iter().map(|(_, known)| known)))
+        } else if has_request
+            || first_attempt.is_some_and(|first| self.may_have_forgotten(first, records.iter().map(|(_, known)| known)))
         {
             return Err(Error::retry_too_old());
         }

@@ -5,9 +5,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{BucketHandle, Codec, HandleError, Json, sole_value, uncached};
-use crate::kv::batch::{BatchResult, MAX_BATCH_BYTES, MAX_BATCH_OPS, Operation};
+use crate::kv::batch::{BatchItem, BatchResult, MAX_BATCH_BYTES, MAX_BATCH_OPS};
 use crate::kv::context_read::without_waiting_for_repair;
-use crate::kv::{BucketDefaults, Outcome, ReadAnswer, ReadOptions, Value};
+use crate::kv::{BucketDefaults, Outcome, ReadAnswer, ReadOptions, Value, WriteRequest};
 
 /// Bytes of values in one batch. The rest of its limit is for base64, keys and contexts.
 const MAX_VALUE_BYTES: usize = MAX_BATCH_BYTES / 2;
@@ -129,28 +129,30 @@ impl<C> BucketHandle<C> {
 
     /// Returns the results of the puts that a batch could carry.
     async fn write_batch(&self, puts: &Puts) -> Vec<Option<BatchResult>> {
-        // An `Operation` cannot have these options, nor require that its bucket is still a cache.
-        let needs_single_writes =
-            self.cache_state.expected.is_set() || self.overrides.keep_ttl || self.overrides.one_round_trip;
+        // A batch can neither require that a bucket is still a cache, nor first read a key's expiry.
+        let needs_single_writes = self.cache_state.expected.is_set() || self.overrides.keep_ttl;
         if puts.keys.len() < 2 || self.batches.is_none() || needs_single_writes {
             return Vec::new();
         }
         let Ok(defaults) = self.write_defaults().await else { return Vec::new() };
         let write = self.overrides.write(defaults);
+        let overwrites = defaults.should_overwrite(&write);
+        let needs_context = defaults.needs_context && !overwrites;
         let needs_floor = defaults.replaces_only_seen && self.overrides.context_read(defaults).r.is_some();
         let mut found = Vec::new().into_iter();
-        if defaults.needs_context || needs_floor {
+        if needs_context || needs_floor {
             found = self.read_contexts(&puts.keys, defaults).await.into_iter();
         }
 
         let put = |(key, value): (&String, &Value)| {
             let mut options = write.clone();
-            if defaults.needs_context {
+            if needs_context {
                 options.context = Some(found.next()??.context);
             } else if needs_floor {
                 options.floor = Some(found.next()??.floor);
             }
-            Some(Operation::Put(self.id(key).ok()?, value.clone(), options))
+            let request = WriteRequest { overwrites, options, ..WriteRequest::put(self.id(key).ok()?, value.clone()) };
+            Some(BatchItem::Write(self.overrides.apply_to(request)))
         };
         let operations = puts.keys.iter().zip(&puts.values).map(put).collect();
         self.send_batch(operations).await
@@ -170,14 +172,14 @@ impl<C> BucketHandle<C> {
 
     /// Returns the answer for each key that a batch has read.
     async fn read_batch(&self, keys: &[String], options: &ReadOptions) -> Vec<Option<ReadAnswer>> {
-        let operations = keys.iter().map(|key| Some(Operation::Get(self.id(key).ok()?, options.clone()))).collect();
+        let operations = keys.iter().map(|key| Some(BatchItem::Read(self.id(key).ok()?, options.clone()))).collect();
         let answer = |result| if let Some(BatchResult::Read(answer)) = result { answer.ok() } else { None };
         self.send_batch(operations).await.into_iter().map(answer).collect()
     }
 
     /// Returns the result of each operation that was sent. An embedded node needs no batch, because it combines
     /// concurrent requests itself.
-    async fn send_batch(&self, operations: Vec<Option<Operation>>) -> Vec<Option<BatchResult>> {
+    async fn send_batch(&self, operations: Vec<Option<BatchItem>>) -> Vec<Option<BatchResult>> {
         let Some(remote) = &self.batches else { return vec![None; operations.len()] };
         let are_sent: Vec<bool> = operations.iter().map(Option::is_some).collect();
         let operations = operations.into_iter().flatten().collect();

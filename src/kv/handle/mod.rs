@@ -366,8 +366,12 @@ impl<C> BucketHandle<C> {
         let defaults = self.write_defaults().await?;
         let result = match self.write(id.clone(), value.clone(), defaults).await {
             // The bucket's settings have changed, or it is a cache whose backing bucket rejects blind writes.
-            Err(error) if error.code == ErrorCode::ContextRequired && !defaults.needs_context => {
-                self.write(id, value, BucketDefaults { needs_context: true, ..defaults }).await
+            Err(error)
+                if error.code == ErrorCode::ContextRequired
+                    && (!defaults.needs_context || defaults.accepts_overwrite) =>
+            {
+                self.write(id, value, BucketDefaults { needs_context: true, accepts_overwrite: false, ..defaults })
+                    .await
             }
             result => result,
         };
@@ -376,6 +380,8 @@ impl<C> BucketHandle<C> {
 
     async fn write(&self, id: ObjectId, value: Option<Value>, defaults: BucketDefaults) -> Result<(), Error> {
         let mut write = self.overrides.write(defaults);
+        let overwrites = defaults.should_overwrite(&write);
+        let defaults = BucketDefaults { needs_context: defaults.needs_context && !overwrites, ..defaults };
         if defaults.needs_context || defaults.replaces_only_seen {
             let mut reads = self.overrides.context_read(defaults);
             if value.is_some() {
@@ -389,7 +395,7 @@ impl<C> BucketHandle<C> {
         }
 
         let mut request = match value {
-            Some(value) => WriteRequest::put(id, value).with_options(write),
+            Some(value) => WriteRequest { overwrites, ..WriteRequest::put(id, value).with_options(write) },
             None => WriteRequest::delete(id).with_options(WriteOptions { ttl: Lifetime::default(), ..write }),
         };
         if self.overrides.keep_ttl && !request.is_delete() {

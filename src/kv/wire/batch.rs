@@ -91,6 +91,9 @@ pub(crate) struct OperationDocument {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub(crate) one_round_trip: Option<bool>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub(crate) overwrite: Option<bool>,
     /// The changes of a patch. The server parses their fields separately, so that no long number is rounded.
     #[serde(flatten, skip_deserializing)]
     #[schemars(skip)]
@@ -108,6 +111,7 @@ fn describe_operation(schema: &mut schemars::Schema) {
     properties["keep_ttl"] = flag("Keep the expiry of a key that has a value.");
     properties["touch"] = flag("In a patch, change only the expiry.");
     properties["one_round_trip"] = flag("As the parameter `one_round_trip`.");
+    properties["overwrite"] = flag("As the parameter `overwrite`.");
 
     let update = json!(schemars::schema_for!(Update));
     UPDATE_FIELDS.into_iter().for_each(|name| properties[name] = update["properties"][name].clone());
@@ -117,7 +121,7 @@ fn describe_operation(schema: &mut schemars::Schema) {
 pub(crate) const UPDATE_FIELDS: [&str; 5] = ["increment", "add", "remove", "set", "clear"];
 
 /// JSON field names of an [`OperationDocument`], apart from those of its update.
-pub(crate) const OPERATION_FIELDS: [&str; 27] = [
+pub(crate) const OPERATION_FIELDS: [&str; 28] = [
     "op",
     "bucket",
     "key",
@@ -145,6 +149,7 @@ pub(crate) const OPERATION_FIELDS: [&str; 27] = [
     "keep_ttl",
     "touch",
     "one_round_trip",
+    "overwrite",
 ];
 
 /// Body of a batch request.
@@ -401,6 +406,7 @@ impl OperationDocument {
             inherits_expiry: _,
             keep_ttl,
             lookup,
+            overwrites,
         } = match item {
             BatchItem::Read(id, options) => return Self::of(Operation::Get(id, options)),
             BatchItem::Write(request) => request,
@@ -414,6 +420,7 @@ impl OperationDocument {
         document.keep_ttl = keep_ttl.then_some(true);
         document.touch = (patch == Some(Patch::Touch)).then_some(true);
         document.one_round_trip = (lookup == AttemptLookup::Never).then_some(true);
+        document.overwrite = overwrites.then_some(true);
         match condition {
             None => {}
             Some(Condition::Absent) => document.if_none_match = Some("*".to_owned()),

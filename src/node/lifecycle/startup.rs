@@ -17,7 +17,7 @@ use crate::dynamo::cluster::{
     BootstrapOptions, BucketSettingsManager, ClusterService, Fleet, FleetMemory, Gossiper, JoinState, LayoutManager,
     NodeContext, Precautions, stored_chain,
 };
-use crate::dynamo::coordinator::{Coordinator, CoordinatorLimits, predecessors};
+use crate::dynamo::coordinator::{Coordinator, CoordinatorLimits, other_attempts, predecessors};
 use crate::dynamo::peers::{Peers, Rejections, Services};
 use crate::dynamo::repair::{self, WorkerRegistry};
 use crate::dynamo::replica::{Identity, Replica, ReplicaError, ReplicaOptions, WriteBlockReason};
@@ -207,6 +207,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     coordinator.serve_extended_writes();
     data.serve_merkle_slices();
     predecessors::serve(&coordinator);
+    other_attempts::serve(&coordinator);
     let page_cache_bytes = node_options.resources.responses / 2;
     let proposer = Proposer::start(&context, &coordinator, page_cache_bytes);
 

@@ -202,7 +202,8 @@ impl Requests {
         let needs_cached_entry = self.needs_cached_entry(&request)?;
 
         // In a linearizable bucket, this node may have made the earlier attempt itself.
-        let is_first = request.retry_age.is_none() && kind != Some(BucketKind::Linearizable);
+        let is_delayed =
+            first_attempt.is_some() && request.retry_age.is_none() && kind != Some(BucketKind::Linearizable);
         let result = if let Some(BucketKind::Mergeable(data_type)) = kind {
             Box::pin(async {
                 let bytes = match &request.patch {
@@ -226,7 +227,7 @@ impl Requests {
                 self.store.write_and_sign(request, first_attempt, rules).await
             }
         };
-        result.map_err(|error| if is_first { error.for_delayed_write() } else { error })
+        result.map_err(|error| if is_delayed { error.for_delayed_write() } else { error })
     }
 
     /// Returns whether a write depends on the expiry of an entry in a cache without a source.

@@ -22,6 +22,7 @@ pub mod lists;
 pub mod merkle;
 pub(crate) mod merkle_slices;
 pub(crate) mod observations;
+pub(crate) mod other_attempts;
 pub(crate) mod predecessors;
 pub(crate) mod probes;
 pub(crate) mod protocol_2;

@@ -5,10 +5,15 @@
 //! replaces both, and until then only the later one stays, with any touch of the other. A first attempt with a context
 //! therefore needs no read.
 //!
-//! That cannot work in an `lww` bucket, where the second dot has already displaced every write between the two. The model
+//! One without a context replaces whatever its coordinator has, which a merge cannot undo. It needs no read only if the
+//! coordinator would know another attempt that came before any of those siblings. Part of that rule is
+//! [`Object::knows_covered_requests`], and the rest is in `replica::requests::unconfirmed`.
+//!
+//! Neither can work in an `lww` bucket, where the second dot has already displaced every write between the two. The model
 //! is `tests/models/first_attempt.rs`.
 
-use super::{Dot, Object, RecentRequest};
+use super::{Dot, Object, RecentRequest, RequestId};
+use crate::protocol::types::{ActorId, Stamp};
 
 impl Object {
     /// Applies the rules to the merge of two states.
@@ -44,6 +49,33 @@ impl Object {
     pub(super) fn has_replaced_attempt(&self, attempt: &RecentRequest) -> bool {
         let has_merged_it = self.recent.with_dot(attempt.dot).is_some() && self.sibling_of(attempt).is_some();
         self.has_replaced(attempt.dot) && !has_merged_it
+    }
+
+    /// Returns whether this copy, which is that of actor `own`, lists the requests behind all versions after `since` that
+    /// its context covers. A client's context can cover versions whose state, and so whose request, has never arrived.
+    #[must_use]
+    pub fn knows_covered_requests(&self, own: ActorId, since: Stamp) -> bool {
+        // The state in which an actor listed its latest request also listed the earlier ones.
+        let is_known =
+            |latest: Dot| latest.actor == own || latest.stamp <= since || self.recent.with_dot(latest).is_some();
+        self.context.iter().all(is_known)
+    }
+
+    /// Returns whether more than one coordinator has given the request a version.
+    #[must_use]
+    pub fn has_several_attempts(&self, id: RequestId) -> bool {
+        self.recent.as_slice().iter().filter(|recent| recent.id == id).count() > 1
+    }
+
+    /// Returns whether this state lists another attempt of the latest request in `incoming`, which it has merged.
+    pub(crate) fn has_other_attempt_of(&self, incoming: &Self) -> bool {
+        let latest = incoming.recent.as_slice().last();
+        latest.is_some_and(|latest| self.has_several_attempts(latest.id) && !incoming.has_several_attempts(latest.id))
+    }
+
+    /// Calls `visit` with the short ID and timestamp of each request that this state lists and `known` does not.
+    pub(crate) fn visit_requests_unknown_to(&self, known: &Self, mut visit: impl FnMut(u64, Stamp)) {
+        self.recent.difference(&known.recent).for_each(|recent| visit(recent.id.short(), recent.dot.stamp));
     }
 
     /// Returns the sibling that stands for a request, unless it has been replaced.

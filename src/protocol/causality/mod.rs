@@ -40,7 +40,7 @@ pub(crate) use mint::{BlindWrites, MintedWrite};
 pub use mint::{ContextRequired, NodeClock, Supersedes, TimestampLease, Write, write};
 pub(crate) use object::Merged;
 pub use object::{Horizon, MergeRules, Object, Payload, Sibling};
-pub use recent::{Fingerprint, RequestId};
+pub use recent::{Fingerprint, RequestId, stamp_of_retry};
 pub(crate) use recent::{RecentRequest, RecentRequests};
 pub(crate) use register::{FREES_META, LOCK_META, RESERVED_META, ROOT_META};
 pub(crate) use touch::{ExpiryChange, touch};

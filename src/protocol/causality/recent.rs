@@ -3,18 +3,37 @@
 //! The IDs are stored in the object and merged by union. Trimming depends only on the object, never on a clock, so
 //! replicas stay identical. An idle object therefore keeps IDs beyond the window, and lookups filter by the current
 //! time.
+//!
+//! A busy key soon forgets a first attempt, but it keeps its retries, which are rare. A first attempt that arrives after
+//! its retry therefore finds it (I-LATE).
 
 use std::time::Duration;
 
 use super::Dot;
 use crate::protocol::types::{ActorId, Stamp, Wall, whole_millis};
 
-/// Maximum number of request IDs per object.
+/// Number of latest requests that an object keeps.
 pub(crate) const RECENT_MAX: usize = 64;
+/// Number of latest retries that it keeps, however many other requests follow.
+pub(crate) const RETRIES_MAX: usize = 256;
+
+/// Returns the timestamp for a retry: the last of the millisecond. That marks it within the stored format. Another
+/// request that gets such a timestamp is only remembered for longer.
+#[must_use]
+pub const fn stamp_of_retry(lowest: Stamp) -> Stamp {
+    Stamp(lowest.0 | ((1 << Stamp::LOGICAL_BITS) - 1))
+}
 
 /// Hash of (Idempotency-Key, bucket, key).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RequestId(pub [u8; 16]);
+
+impl RequestId {
+    /// Returns the half by which the other logs of requests know it.
+    pub(crate) const fn short(self) -> u64 {
+        u128::from_le_bytes(self.0) as u64
+    }
+}
 
 /// Hash of a request's method, body, content type, metadata, TTL and context.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -69,6 +88,11 @@ impl RecentRequests {
         self.0.iter().filter(|recent| recent.id == request.id && recent.fingerprint == request.fingerprint)
     }
 
+    /// Iterates over the requests that `other` lacks.
+    pub(super) fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a RecentRequest> {
+        self.0.iter().filter(|recent| other.0.binary_search_by_key(&order(recent), order).is_err())
+    }
+
     /// Returns the time up to which requests may have been evicted to stay within [`RECENT_MAX`], unless none with a
     /// timestamp `above` can have been.
     pub(crate) fn evicted_until(&self, above: Stamp) -> Option<Wall> {
@@ -93,13 +117,23 @@ impl RecentRequests {
         other.0.iter().for_each(|recent| self.add(*recent));
     }
 
-    /// Removes requests more than `window` older than the object's `greatest` timestamp, and keeps at most the newest
-    /// [`RECENT_MAX`].
+    /// Removes requests more than `window` older than the object's `greatest` timestamp, and keeps only the newest
+    /// [`RECENT_MAX`] requests and [`RETRIES_MAX`] retries.
     pub fn trim(&mut self, greatest: Stamp, window: Duration) {
         let window = whole_millis(window);
         let oldest = greatest.wall().0.saturating_sub(window);
         self.0.retain(|recent| recent.dot.stamp.wall().0 >= oldest);
-        let surplus = self.0.len().saturating_sub(RECENT_MAX);
-        self.0.drain(..surplus);
+        if self.0.len() <= RECENT_MAX {
+            return;
+        }
+
+        let is_retry = |recent: &RecentRequest| recent.dot.stamp == stamp_of_retry(recent.dot.stamp);
+        let mut later = self.0.len();
+        let mut later_retries = self.0.iter().filter(|recent| is_retry(recent)).count();
+        self.0.retain(|recent| {
+            later -= 1;
+            later_retries -= usize::from(is_retry(recent));
+            later < RECENT_MAX || is_retry(recent) && later_retries < RETRIES_MAX
+        });
     }
 }

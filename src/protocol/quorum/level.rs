@@ -110,6 +110,11 @@ impl Level {
         }
     }
 
+    /// Returns whether any two requests at this level in one region share a replica, whatever the number of replicas.
+    pub(crate) const fn overlaps_itself(self) -> bool {
+        matches!(self, Self::Quorum | Self::All | Self::LocalQuorum | Self::EachQuorum)
+    }
+
     /// Returns whether the level selects the same replicas from regions `one` and `other`. False only for a `local_`
     /// level and different regions.
     #[must_use]

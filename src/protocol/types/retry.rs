@@ -10,13 +10,17 @@ use super::{Wall, whole_millis};
 /// Time that a request may take to reach a node after its sender has measured its age.
 pub(crate) const MAX_TRANSIT: Duration = Duration::from_millis(500);
 
+/// Time after which a proxy with common settings no longer repeats a request.
+pub(crate) const MAX_REPEAT_DELAY: Duration = Duration::from_secs(60);
+
 /// When the coordinator of a write with an idempotency key reads the other replicas to look for another attempt. It always
 /// does for a retry that carries its age.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
 pub(crate) enum AttemptLookup {
     /// The client may have used the key before.
     Always = 0,
-    /// The client has just made up the key. No read is needed where a merge cancels a second attempt (I-ONCE).
+    /// The client has just made up the key. A bucket with siblings usually needs no read, because a merge cancels a second
+    /// attempt (I-ONCE).
     UnlessMerged = 1,
     /// The client accepts that a late copy of the request may apply again.
     Never = 2,

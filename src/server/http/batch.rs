@@ -301,7 +301,7 @@ fn operation(
     attempt: Attempt<'_>,
 ) -> Result<BatchItem, Problem> {
     let default = BatchDefaults { trace, ..query.batch_options(&api.limits_of(&document.id()?.bucket))? };
-    let OperationDocument { ignore_limits, keep_ttl, one_round_trip, .. } = document;
+    let OperationDocument { ignore_limits, keep_ttl, one_round_trip, overwrite, .. } = document;
     let expires_at = document.expires_at.take();
     let if_match = document.if_match.take();
     let if_none_match = document.if_none_match.take();
@@ -326,8 +326,9 @@ fn operation(
         BatchItem::Read(..) if condition.is_some() => {
             return Err(Problem::bad_parameter("if_match and if_none_match do not apply to a get; remove them"));
         }
-        BatchItem::Read(..) if keep_ttl.is_some() || one_round_trip.is_some() => {
-            return Err(Problem::bad_parameter("keep_ttl and one_round_trip do not apply to a get; remove them"));
+        BatchItem::Read(..) if keep_ttl.is_some() || one_round_trip.is_some() || overwrite.is_some() => {
+            let detail = "keep_ttl, one_round_trip and overwrite do not apply to a get; remove them";
+            return Err(Problem::bad_parameter(detail));
         }
         BatchItem::Read(..) => {}
         BatchItem::Write(request) => {
@@ -346,6 +347,7 @@ fn operation(
             request.retry_age = attempt.retry_age;
             request.lookup = if one_round_trip == Some(true) { AttemptLookup::Never } else { attempt.lookup };
             request.keep_ttl = keep_ttl.unwrap_or(false);
+            request.overwrites = overwrite.unwrap_or(false);
             request.expires_at = expires_at;
             request.condition = condition;
         }

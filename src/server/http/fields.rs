@@ -85,6 +85,11 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
     field("keep_ttl", BOOLEAN, "keep the expiry of a key that has a value; `ttl` then applies only to a new key"),
     field("touch", BOOLEAN, "on a PATCH without a body, change only the expiry; 404 if the key has no value"),
     field(
+        "overwrite",
+        BOOLEAN,
+        "on a PUT without a context, replace the current values, as `blind_writes=overwrite` does; 428 under `reject`",
+    ),
+    field(
         "one_round_trip",
         BOOLEAN,
         "do not read other replicas to look for another attempt, unless the write has `Quorate-Retry-Age`",
@@ -207,11 +212,12 @@ pub(super) const WRITE: &[&str] = &[
     "ignore_limits",
     "keep_ttl",
     "one_round_trip",
+    "overwrite",
 ];
-/// Parameters of patches: those of writes, and `touch`.
+/// Parameters of patches: those of writes, with `touch` in place of the last.
 pub(super) const PATCH: &[&str] = &{
-    let mut names = ["touch"; WRITE.len() + 1];
-    names.split_at_mut(WRITE.len()).0.copy_from_slice(WRITE);
+    let mut names = ["touch"; WRITE.len()];
+    names.split_at_mut(WRITE.len() - 1).0.copy_from_slice(WRITE.split_at(WRITE.len() - 1).0);
     names
 };
 /// Parameters of deletes: those of writes that do not describe a value.
@@ -292,7 +298,7 @@ const RETRY_AGE: FieldSpec = field(
 const ATTEMPT: FieldSpec = field(
     "Quorate-Attempt",
     ValueFormat::OneOf(&["first"]),
-    "`first` if the client has just made up the idempotency key. A write with a context then takes one round trip",
+    "`first` if the client has just made up the idempotency key. A write to a default bucket then takes one round trip",
 );
 const INHERIT: FieldSpec = field(
     "Quorate-Inherit",

@@ -53,6 +53,8 @@ pub(super) enum Event {
     QueriedWithNewMember,
     Deployed(FleetFault),
     GuestServed,
+    /// A copy of a request arrived after more writes than its key remembers.
+    LateCopy(Kind),
     /// An undo would have written a key.
     Undone {
         only_deleted: bool,

@@ -3,7 +3,8 @@
 //! A seed gives a [`plan`]. An [`operator`] creates, changes and purges its buckets while [`clients`], [`queries`]
 //! and a [`feed`] consumer use them, and [`faults`] and a [`reshaping`] of the members run. Afterwards the cluster must
 //! come to [`rest`], and each bucket's [`history`] must pass the [`check`]. In plans whose faults [`overlap`] with a wrong
-//! clock, further operators check the [`settings`]. Other plans run in a [`fleet`], or archive a bucket to check [`undo`].
+//! clock, further operators check the [`settings`]. Other plans run in a [`fleet`], archive a bucket to check [`undo`], or
+//! deliver [`late_copies`] of requests.
 
 mod check;
 mod clients;
@@ -13,6 +14,7 @@ mod feed;
 mod fleet;
 mod history;
 mod items;
+mod late_copies;
 mod multi_key;
 mod operator;
 mod overlap;
@@ -26,14 +28,14 @@ mod settings;
 mod undo;
 
 use quorate::platform::env::unstable::{
-    CHANGE_IN_STALE_LAYOUT, IGNORE_FENCE, KEEP_UNSEEN_VERSIONS, PURGE_DESPITE_CUT, SERVE_WITHOUT_SETTINGS,
-    TRUST_LONE_CLOCK, TRUST_REACHABLE_CLOCKS,
+    CHANGE_IN_STALE_LAYOUT, IGNORE_FENCE, IGNORE_RETRY_AGE, KEEP_UNSEEN_VERSIONS, PURGE_DESPITE_CUT,
+    SERVE_WITHOUT_SETTINGS, TRUST_LONE_CLOCK, TRUST_REACHABLE_CLOCKS,
 };
 
 use self::check::Rule;
 use self::coverage::{Coverage, Event};
 use self::history::Timing;
-use self::plan::Plan;
+use self::plan::{Kind, Plan};
 use self::run::{Failure, simulate};
 use crate::random_faults::log_if_requested;
 use crate::sweep::{quick_or_full, search_seeds};
@@ -90,6 +92,22 @@ fn no_seed_undoes_a_change_outside_the_period() {
     let (_, coverage) = sweep(Plan::with_archive, quick_or_full(2, 100));
     for only_deleted in [false, true] {
         assert!(coverage.total(Event::Undone { only_deleted }) > 0, "no undo would have written a key");
+    }
+}
+
+#[test]
+fn no_seed_applies_a_late_copy() {
+    let (count, coverage) = sweep(Plan::with_late_copies, quick_or_full(16, 200));
+    let missing = Kind::ALL.into_iter().filter(|kind| count >= 16 && coverage.total(Event::LateCopy(*kind)) == 0);
+    assert_eq!(missing.collect::<Vec<_>>(), [], "no copy arrived after such a key had been busy");
+}
+
+#[test]
+fn without_the_memory_of_requests_a_late_copy_applies_in_each_kind_of_bucket() {
+    for (seed, kind) in (1..).zip(Kind::ALL) {
+        let plan = Plan { busy_keys: vec![kind], ..Plan::with_late_copies(seed).without_outages() };
+        let result = simulate(seed, &plan, Some(IGNORE_RETRY_AGE), &Coverage::default());
+        assert!(matches!(result, Err(Failure::LateCopy(_))), "{kind:?}");
     }
 }
 

@@ -181,6 +181,8 @@ pub(super) struct Plan {
     pub(super) fleet: Option<FleetPlan>,
     /// Whether a further bucket is archived, and undos of it are checked.
     pub(super) has_archive: bool,
+    /// The kinds of the further buckets whose one key is busy, and gets late copies of requests.
+    pub(super) busy_keys: Vec<Kind>,
 }
 
 impl Plan {
@@ -258,6 +260,15 @@ impl Plan {
         plan
     }
 
+    /// Returns a plan with busy keys of two kinds. Four consecutive seeds have all kinds.
+    pub(super) fn with_late_copies(seed: u64) -> Self {
+        let busy_keys = Kind::ALL.into_iter().skip(seed as usize % 4).step_by(4).collect();
+        // Churn rolls disks back, which can lose an acknowledged write. A distant replica would keep a key from being busy.
+        let mut plan = Self { busy_keys, has_churn: false, distance: Duration::ZERO, ..Self::of(seed) };
+        plan.buckets.truncate(1);
+        plan
+    }
+
     /// Keeps only the faults of lagging replicas and delayed builds, so that a run is short and most requests succeed.
     pub(super) fn without_outages(mut self) -> Self {
         self.schedule.events.clear();
@@ -308,6 +319,7 @@ impl Plan {
             changes_settings_until: None,
             fleet: None,
             has_archive: false,
+            busy_keys: Vec::new(),
         };
         // The faults that lose a copy are safe only while the other owners stay.
         let may_reshape = !has_churn && !plan.has_fault(&[SimFaultKind::Wipe, SimFaultKind::DiskDamage]);

@@ -16,7 +16,7 @@ use super::coverage::{Coverage, Event};
 use super::feed::Mirror;
 use super::history::{Call, History, Timing};
 use super::plan::{BucketPlan, Kind, MS, Plan};
-use super::{clients, faults, feed, operator, queries, reshaping, rest, settings, undo};
+use super::{clients, faults, feed, late_copies, operator, queries, reshaping, rest, settings, undo};
 use crate::harness::{SECOND, sim};
 use crate::world::{World, id};
 
@@ -28,6 +28,7 @@ pub(super) enum Failure {
     /// The cluster did not make progress, or did not converge, after the faults had ended.
     NoRest(String),
     WrongUndo(String),
+    LateCopy(String),
 }
 
 impl fmt::Display for Failure {
@@ -36,6 +37,7 @@ impl fmt::Display for Failure {
             Self::Violations(found) => found.iter().try_for_each(|violation| writeln!(f, "{violation}")),
             Self::NoRest(reason) => write!(f, "after the faults: {reason}"),
             Self::WrongUndo(problem) => write!(f, "wrong undo: {problem}"),
+            Self::LateCopy(problem) => write!(f, "on a busy key: {problem}"),
         }
     }
 }
@@ -157,20 +159,22 @@ pub(super) fn simulate(seed: u64, plan: &Plan, bug: Option<&'static str>, covera
         let workload = join(join_all(buckets.iter().map(BucketRun::exercise)), queries::delay_builds(&run));
         let phases = async {
             let undos = async { if plan.has_archive { Box::pin(undo::run(&run)).await } else { None } };
-            let (assumed, reshaped, _, wrong_setting, wrong_undo) = tokio::join!(
+            let copies = join_all(plan.busy_keys.iter().map(|kind| Box::pin(late_copies::run(&run, *kind))));
+            let (assumed, reshaped, _, wrong_setting, wrong_undo, copies) = tokio::join!(
                 Box::pin(faults::inject(&run)),
                 Box::pin(reshaping::perform(&run)),
                 workload,
                 Box::pin(settings::run(&run)),
-                undos
+                undos,
+                copies
             );
             let at_rest = match reshaped {
                 Ok(()) => Box::pin(rest::check(&run, &buckets)).await,
                 Err(reason) => Err(reason),
             };
-            (assumed, at_rest, wrong_setting, wrong_undo)
+            (assumed, at_rest, wrong_setting, wrong_undo, copies)
         };
-        let (assumed, at_rest, wrong_setting, wrong_undo) = tokio::select! {
+        let (assumed, at_rest, wrong_setting, wrong_undo, copies) = tokio::select! {
             biased;
             ended = Box::pin(phases) => ended,
             never = Box::pin(rest::release_leaving_members(&run, &buckets)) => match never {},
@@ -184,6 +188,7 @@ pub(super) fn simulate(seed: u64, plan: &Plan, bug: Option<&'static str>, covera
         if let Some(problem) = wrong_undo {
             return Err(Failure::WrongUndo(problem));
         }
+        copies.into_iter().collect::<Result<(), _>>().map_err(Failure::LateCopy)?;
         let check =
             |bucket: &BucketRun<'_>| check::violations(bucket.plan, &bucket.history.borrow(), assumed, coverage);
         let violations: Vec<_> = buckets.iter().flat_map(check).chain(wrong_setting).collect();

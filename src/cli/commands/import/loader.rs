@@ -311,7 +311,12 @@ impl PendingRow {
             BatchResult::Wrote(written) => written,
         };
         // The same value with another expiry or other metadata counts as a reuse of the idempotency key.
-        if written.as_ref().map_or_else(|error| error.code == ErrorCode::IdempotencyReused, |answer| answer.replayed)
+        // A first attempt is too old if its key has forgotten an earlier import of the row.
+        let is_repeat = |error: &Error| {
+            error.code == ErrorCode::IdempotencyReused
+                || error.reason() == Some(ErrorReason::RetryTooOld) && self.first_attempt.is_none()
+        };
+        if written.as_ref().map_or_else(is_repeat, |answer| answer.replayed)
             && self.replays < MAX_REPLAYS
             && self.row.updates.is_empty()
         {

@@ -5,6 +5,7 @@
 
 use super::cluster_reports::ClusterReports;
 use crate::cli::lab::spec::{Kind, Share};
+use crate::kv::WriteOptions;
 use crate::kv::context_read::ContextRead;
 
 /// Fewer requests say too little about the mix.
@@ -36,8 +37,9 @@ impl Traffic {
         let statistics = reports.statistics.as_ref().filter(|counts| counts.reads + counts.writes >= MIN_REQUESTS)?;
         let view = &reports.bucket.view;
 
-        let context_reads =
-            statistics.writes * reads_per_put(kind, ContextRead::new(view.r.parse().ok()?, view.w.parse().ok()?));
+        let write = WriteOptions { w: view.w.parse().ok()?, sloppy: view.sloppy, ..WriteOptions::default() };
+        let kind = if kind == Kind::Siblings && write.can_overwrite() { Kind::Overwrite } else { kind };
+        let context_reads = statistics.writes * reads_per_put(kind, ContextRead::new(view.r.parse().ok()?, write.w));
         let is_raw = is_raw.unwrap_or((statistics.reads as f64) < READ_TOLERANCE * context_reads as f64);
         let reads = if is_raw { statistics.reads } else { statistics.reads.saturating_sub(context_reads) };
 

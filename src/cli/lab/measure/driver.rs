@@ -63,8 +63,17 @@ pub(super) struct Driver<'a, T> {
 
 impl<'a, T: Target> Driver<'a, T> {
     pub(super) fn new(target: &'a T, plan: &'a Plan<'a>) -> Self {
-        let workload = &plan.spec.workload;
-        Self { target, plan, keys: (0..workload.keys).map(|_| RefCell::new(KeyHistory::new(workload.kind))).collect() }
+        let driver = Self { target, plan, keys: Vec::new() };
+        let keys = (0..plan.spec.workload.keys).map(|_| RefCell::new(KeyHistory::new(driver.write_kind()))).collect();
+        Self { keys, ..driver }
+    }
+
+    /// Returns the kind of bucket as the writes use it. A client overwrites where it can.
+    pub(super) fn write_kind(&self) -> Kind {
+        let workload = &self.plan.spec.workload;
+        let overwrites =
+            workload.kind == Kind::Siblings && !workload.raw_http.0 && self.write_options().can_overwrite();
+        if overwrites { Kind::Overwrite } else { workload.kind }
     }
 
     pub(super) fn now(&self) -> Mono {
@@ -108,7 +117,8 @@ impl<'a, T: Target> Driver<'a, T> {
             _ => WriteRequest::put(self.object(key), value.clone()),
         };
         request.options = options.clone();
-        if options.idempotency_key.is_some() && options.context.is_some() {
+        request.overwrites = self.write_kind() == Kind::Overwrite && options.context.is_none();
+        if options.idempotency_key.is_some() {
             // The clients mark such a write as a first attempt.
             request.lookup = AttemptLookup::UnlessMerged;
         }

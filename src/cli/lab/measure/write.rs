@@ -50,7 +50,7 @@ async fn prepare_client_write(
     options: &mut WriteOptions,
 ) -> Result<Vec<Version>, Error> {
     options.idempotency_key = Some(Bytes::from(format!("{:032x}", driver.target.env().entropy.u128())));
-    let kind = driver.plan.spec.workload.kind;
+    let kind = driver.write_kind();
     if matches!(kind, Kind::LastWriteWins | Kind::Counter) {
         return Ok(Vec::new());
     }

@@ -46,7 +46,9 @@ impl Workload {
     pub(crate) fn describe_writes(&self) -> String {
         let requests = match (self.raw_http.0, self.kind) {
             (true, _) => "is one request, as with raw HTTP",
-            (false, Kind::Siblings) => "first reads the key's context, as in the clients; --raw-http skips that",
+            (false, Kind::Siblings) => {
+                "below a quorum first reads the key's context, as in the clients; --raw-http skips that"
+            }
             (false, _) => "has an idempotency key, as in the clients; --raw-http omits it",
         };
         format!("The bucket's kind is {}. A write {requests}.", self.kind)

@@ -1,8 +1,10 @@
 //! The read with which an owner brings its copy up to date before it coordinates a write. Most writes go ahead if it
-//! fails. A retry, the restart of an expired key and a write that keeps or changes the current expiry do not, unless they
-//! are sloppy.
+//! fails. One that may repeat another attempt, the restart of an expired key and a write that keeps or changes the current
+//! expiry do not, unless they are sloppy.
 
 use std::time::Duration;
+
+use futures_util::future::join;
 
 use crate::dynamo::coordinator::get::ReadContext;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
@@ -11,7 +13,7 @@ use crate::dynamo::coordinator::record_memory::RecordPermit;
 use crate::dynamo::coordinator::state::{Coordinator, Inner};
 use crate::dynamo::coordinator::write_memory::WriteMemory;
 use crate::dynamo::peers::Silence;
-use crate::dynamo::replica::LocalRead;
+use crate::dynamo::replica::{KeyMemory, LocalRead, LoggedRequest, SkippedLookup};
 use crate::kv::{Error, ErrorCode, ReadOptions, RepairMode};
 use crate::platform::env::{Bug, bugs};
 use crate::protocol::causality::mergeable::LONG_AGO;
@@ -19,7 +21,7 @@ use crate::protocol::causality::{ExpiryChange, Supersedes, decode_head, encode_o
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::retry::AttemptLookup;
-use crate::protocol::types::{Trace, Wall};
+use crate::protocol::types::{StoreId, Trace, Wall};
 
 /// The state of the local copy of a counter, set or map.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,23 +46,44 @@ impl LocalCopy {
     }
 }
 
-/// Returns whether the coordinator must look for another attempt of a write on the other replicas.
-pub(super) fn needs_lookup(located: &ObjectRoute, write: &QuorumWrite) -> bool {
-    if write.request.is_none() {
-        return false;
-    }
-    if write.first_attempt.is_some() {
-        return true;
+/// The search for another attempt of a write on the other replicas.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lookup {
+    None,
+    /// The storage thread decides whether the local copy needs one.
+    IfNeeded,
+    /// The write goes ahead if the read fails, unless the coordinator has been cut off.
+    Attempted,
+    Required,
+    /// Like `Required`, and the coordinator also asks for the requests that it has missed.
+    AfterCut,
+}
+
+impl Lookup {
+    pub(super) fn of(coordinator: &Coordinator, located: &ObjectRoute, write: &QuorumWrite) -> Self {
+        if write.request.is_none() || write.lookup == AttemptLookup::Never && write.first_attempt.is_none() {
+            return Self::None;
+        }
+        if coordinator.may_have_missed_requests(located) {
+            return Self::AfterCut;
+        }
+        if write.first_attempt.is_some() {
+            return Self::Required;
+        }
+        if write.lookup == AttemptLookup::Always || located.kind() != BucketKind::Siblings {
+            return Self::Attempted;
+        }
+
+        match write.supersedes {
+            // With a context, every attempt replaces the same versions.
+            Supersedes::Covered(_) => Self::None,
+            _ if write.confirms_version() => Self::IfNeeded,
+            _ => Self::Attempted,
+        }
     }
 
-    match write.lookup {
-        AttemptLookup::Always => true,
-        AttemptLookup::Never => false,
-        AttemptLookup::UnlessMerged => {
-            // Only with a context does every attempt replace the same versions.
-            let has_context = matches!(write.supersedes, Supersedes::Covered(_));
-            !(has_context && located.kind() == BucketKind::Siblings)
-        }
+    pub(super) const fn reads(self) -> bool {
+        !matches!(self, Self::None | Self::IfNeeded)
     }
 }
 
@@ -80,13 +103,18 @@ pub(super) fn time_behind(inner: &Inner, located: &ObjectRoute) -> Duration {
 impl Coordinator {
     /// Brings the local copy, or a fallback's hint, up to date. For a counter, set or map, an owner also reserves the
     /// memory to rebuild it.
-    pub(super) async fn catch_up(&self, located: &ObjectRoute, write: &QuorumWrite) -> Result<RecordPermit, Error> {
+    pub(super) async fn catch_up(
+        &self,
+        located: &ObjectRoute,
+        write: &QuorumWrite,
+        lookup: Lookup,
+    ) -> Result<RecordPermit, Error> {
         if let Some(owner) = write.fallback_for {
             self.fetch_hints_for_deduplication(located, owner, write.deadline()).await;
             return Ok(RecordPermit::default());
         }
         if located.kind().data_type().is_none() {
-            return self.fetch_missing(located, write, false).await.map(|()| RecordPermit::default());
+            return self.fetch_missing(located, write, lookup, false).await.map(|()| RecordPermit::default());
         }
 
         let memory = WriteMemory::of(self);
@@ -98,17 +126,31 @@ impl Coordinator {
         let is_live = LocalCopy::of(found, self.inner.env.clock.wall()) == LocalCopy::Live;
         let is_missing = (self.inner.peers.has_incoming_hints() || !is_live)
             && !self.inner.env.buggify.breaks(bugs::UPDATE_TRUSTS_LOCAL_EXPIRY);
-        self.fetch_missing(located, write, is_missing).await.map(|()| permit)
+        self.fetch_missing(located, write, lookup, is_missing).await.map(|()| permit)
     }
 
     /// Fetches an earlier attempt of a write with an idempotency key, and the expiry of a key whose write depends on it.
-    async fn fetch_missing(&self, located: &ObjectRoute, write: &QuorumWrite, is_missing: bool) -> Result<(), Error> {
+    async fn fetch_missing(
+        &self,
+        located: &ObjectRoute,
+        write: &QuorumWrite,
+        lookup: Lookup,
+        is_missing: bool,
+    ) -> Result<(), Error> {
         let uses_expiry = write.expiry != ExpiryChange::Replace;
-        if !is_missing && !uses_expiry && !needs_lookup(located, write) {
+        if !is_missing && !uses_expiry && !lookup.reads() {
             return Ok(());
         }
 
-        let fetched = self.fetch_other_copies(located, self.deduplication_read_level(located, write.w), write).await;
+        let level = self.deduplication_read_level(located, write.w);
+        let ask = async {
+            let Some((id, _)) = write.request.filter(|_| lookup == Lookup::AfterCut) else { return Ok(()) };
+            let memory = if located.kind().data_type().is_some() { KeyMemory::Ledger } else { KeyMemory::Object };
+            let request = LoggedRequest::new(id.short(), memory, located.generation);
+            Box::pin(self.ask_for_other_attempts(located, request, level, write.deadline())).await
+        };
+        let (fetched, asked) = join(self.fetch_other_copies(located, level, write), ask).await;
+        let fetched = fetched.and(asked);
 
         // The update would remove the expired entries permanently, so ask every owner that may have extended the key.
         let restarts_key = is_missing && self.local_copy(located).await == LocalCopy::Expired;
@@ -120,7 +162,13 @@ impl Coordinator {
             }
         }
 
-        let needs_read = (restarts_key || uses_expiry || write.first_attempt.is_some()) && !write.sloppy;
+        let may_repeat = match lookup {
+            Lookup::None | Lookup::IfNeeded => false,
+            // The read may have failed because a cut has just begun.
+            Lookup::Attempted => fetched.is_err() && self.may_have_missed_requests(located),
+            Lookup::Required | Lookup::AfterCut => true,
+        };
+        let needs_read = (restarts_key || uses_expiry || may_repeat) && !write.sloppy;
         if !needs_read || self.inner.env.buggify.injects(Bug::WriteAfterFailedRead) {
             return Ok(());
         }
@@ -130,6 +178,15 @@ impl Coordinator {
             let detail = format!("could not check the replicas for {subject}, so nothing was written: {cause}");
             self.refuse_for_now(ErrorCode::ReplicasFailed, detail)
         })
+    }
+
+    /// Describes a write that skips its lookup to the storage thread.
+    pub(super) fn skipped_lookup(&self, located: &ObjectRoute, w: Level) -> SkippedLookup {
+        let is_quorum_without = |pair: [StoreId; 2]| {
+            self.write_requirement(located, w).is_ok_and(|acks| acks.feasible(|owner| !pair.contains(&owner)).is_ok())
+        };
+        let mut others = located.stores().filter(|owner| *owner != self.inner.me);
+        SkippedLookup { pairs_meet_quorums: !others.any(|owner| is_quorum_without([self.inner.me, owner])) }
     }
 
     async fn local_copy(&self, located: &ObjectRoute) -> LocalCopy {

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use self::catch_up::{needs_lookup, time_behind};
+use self::catch_up::{Lookup, time_behind};
 pub(super) use self::driver::WriteDrivers;
 use self::task::{Acknowledged, WriteTask};
 use super::clock_retry;
@@ -226,10 +226,12 @@ impl Coordinator {
 
         let idempotency_claim = write.request.map(|(id, _)| self.claim_idempotency_key(id)).transpose()?;
         let mut _memory = RecordPermit::default();
-        if needs_lookup(&located, &write) || write.fallback_for.is_none() && depends_on_expiry {
+        let lookup = Lookup::of(self, &located, &write);
+        if lookup.reads() || write.fallback_for.is_none() && depends_on_expiry {
             // After a timeout, version assignment reports the failure.
-            _memory =
-                Box::pin(withdrawal.prepare(self.catch_up(&located, &write), deadline)).await?.unwrap_or_default();
+            _memory = Box::pin(withdrawal.prepare(self.catch_up(&located, &write, lookup), deadline))
+                .await?
+                .unwrap_or_default();
         }
         if write.floor.is_some() {
             Box::pin(withdrawal.prepare(self.meet_floor(&located, &write), deadline))
@@ -241,9 +243,14 @@ impl Coordinator {
         let located = Arc::new(located);
         let fences = WriteFences(&self.inner.layout_manager);
         fences.pass(&located.id.bucket, located.snapshot.newest(), || deadline).await?;
-        let answered = self.start_write(&located, write, idempotency_claim, guard)?.await.unwrap_or_else(|_| {
-            Err(Error::new(ErrorCode::NotServing, Outcome::Unknown, "the node stopped before the write was answered"))
-        });
+        let answered =
+            self.start_write(&located, write, lookup, idempotency_claim, guard)?.await.unwrap_or_else(|_| {
+                Err(Error::new(
+                    ErrorCode::NotServing,
+                    Outcome::Unknown,
+                    "the node stopped before the write was answered",
+                ))
+            });
         match fences.pass(&located.id.bucket, located.snapshot.newest(), || deadline).await {
             Ok(()) => answered,
             Err(fenced) => Err(fenced_error(fenced, answered.err())),
@@ -255,11 +262,13 @@ impl Coordinator {
         &self,
         located: &Arc<ObjectRoute>,
         write: QuorumWrite,
+        lookup: Lookup,
         idempotency_claim: Option<IdempotencyClaim>,
         guard: impl Send + 'static,
     ) -> Result<oneshot::Receiver<Result<Acknowledged, Error>>, Error> {
         let partition = located.place.partition;
-        let local = self.to_local_write(located, &write)?;
+        let skipped_lookup = (lookup == Lookup::IfNeeded).then(|| self.skipped_lookup(located, write.w));
+        let local = LocalWrite { skipped_lookup, ..self.to_local_write(located, &write)? };
         let counting = self.inner.layout_manager.in_flight().begin_quorum(partition);
         let pending = self.inner.replica.queue_write(local).map_err(|fault| self.client_error(&fault))?;
         if write.fallback_for.is_some() {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tracing::debug;
 
+use super::catch_up::Lookup;
 use super::task::{Event, WriteTask};
 use crate::dynamo::coordinator::alarm::Alarm;
 use crate::dynamo::coordinator::injected_bugs;
@@ -51,7 +52,23 @@ impl WriteTask {
     /// Runs the write to completion, responding to the client as soon as it is decided.
     pub(super) async fn replicate(&mut self, mut local_write: PendingWrite) {
         let mut alarm = Alarm::default();
-        let Some(versioned) = self.wait_for_version(&mut local_write, &mut alarm).await else { return };
+        let versioned = loop {
+            let error = match self.wait_for_version(&mut local_write, &mut alarm).await {
+                None => return,
+                Some(Ok(versioned)) => break versioned,
+                Some(Err(ReplicaError::NeedsLookup)) => match Box::pin(self.queue_after_lookup()).await {
+                    Ok(queued) => {
+                        local_write = queued;
+                        continue;
+                    }
+                    Err(error) => error,
+                },
+                Some(Err(failure)) => self.coordinator.client_error(&failure),
+            };
+            // The client may send the write here again.
+            self.idempotency_claim = None;
+            return self.respond(Err(error));
+        };
         let Some(mut replication) = self.send_to_owners(versioned) else { return };
 
         replication.pending.push(self.local_commit(local_write, &replication.core));
@@ -77,13 +94,28 @@ impl WriteTask {
         }
     }
 
-    /// Waits for the local replica to assign the write's version. On failure, responds to the client and returns `None`.
-    async fn wait_for_version(&mut self, local_write: &mut PendingWrite, alarm: &mut Alarm) -> Option<VersionedWrite> {
+    /// Makes up for the lookup that the write has skipped, and queues it again.
+    async fn queue_after_lookup(&self) -> Result<PendingWrite, Error> {
+        let Self { coordinator, located, write, .. } = self;
+        let withdrawal = Withdrawal { coordinator, located, level: write.w };
+        // After a timeout, version assignment reports the failure.
+        withdrawal.prepare(coordinator.catch_up(located, write, Lookup::Required), write.deadline()).await?;
+
+        let local = coordinator.to_local_write(located, write)?;
+        coordinator.inner.replica.queue_write(local).map_err(|fault| coordinator.client_error(&fault))
+    }
+
+    /// Waits for the local replica to assign the write's version. Returns `None` if it has responded to the client instead.
+    async fn wait_for_version(
+        &mut self,
+        local_write: &mut PendingWrite,
+        alarm: &mut Alarm,
+    ) -> Option<Result<VersionedWrite, ReplicaError>> {
         let claim = local_write.claim();
         let deadline = self.write.deadline();
         let withdrawal = Withdrawal { coordinator: &self.coordinator, located: &self.located, level: self.write.w };
         let waited = withdrawal.wait_with(alarm, pin!(local_write.versioned()), &claim, deadline).await;
-        let minted = match waited {
+        Some(match waited {
             Ok(minted) => minted,
             Err(Interrupted::Withdrawn(error)) => {
                 // The client may send the write here again.
@@ -99,15 +131,7 @@ impl WriteTask {
                 let late = self.coordinator.inner.env.timeout(MAX_LATE_ACK_WAIT, local_write.versioned());
                 Box::pin(late).await.ok()?
             }
-        };
-
-        match minted {
-            Ok(versioned) => Some(versioned),
-            Err(failure) => {
-                self.respond(Err(self.coordinator.client_error(&failure)));
-                None
-            }
-        }
+        })
     }
 
     /// Starts counting acks and sends the write to the other owners.
@@ -298,7 +322,7 @@ impl WriteTask {
         let now = self.coordinator.now();
         match event {
             Event::Acked { from, layouts, flushed, has_unseen } => {
-                if self.may_need_second_round(versioned, has_unseen) {
+                if has_unseen || hides_unseen(versioned) {
                     self.differing.push(from);
                 }
 
@@ -372,14 +396,6 @@ impl WriteTask {
         }
     }
 
-    /// Returns whether an ack shows a sibling that a blind delete, an overwrite or an update had not seen.
-    fn may_need_second_round(&self, versioned: &VersionedWrite, has_unseen: bool) -> bool {
-        // A replay carries the whole current copy, so no ack reports the siblings in it.
-        let VersionedWrite { object, replayed, .. } = versioned;
-        let hides_unseen = *replayed && object.siblings().len() > 1 && !object.is_mergeable();
-        (has_unseen || hides_unseen) && (self.write.is_blind_delete() || self.located.kind().data_type().is_some())
-    }
-
     /// Returns whether a creation or purge has ended the write's generation, so that retries would only use up its time.
     fn has_generation_ended(&self) -> bool {
         self.coordinator.locate(&self.located.id).is_ok_and(|now| now.generation != self.located.generation)
@@ -414,4 +430,9 @@ impl WriteTask {
         self.layout_retries.push(store);
         (attempt < MAX_LAYOUT_RETRIES).then(|| Duration::from_millis(20 << attempt))
     }
+}
+
+/// Returns whether a write is a replay with siblings. It carries the whole current copy, so no ack reports them.
+fn hides_unseen(VersionedWrite { object, replayed, .. }: &VersionedWrite) -> bool {
+    *replayed && object.siblings().len() > 1 && !object.is_mergeable()
 }

@@ -10,10 +10,11 @@ use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::{CoordinatedWrite, QuorumWrite};
 use crate::dynamo::coordinator::replies::{check_quorum, quorum_error};
 use crate::dynamo::coordinator::state::{Coordinator, IdempotencyClaim};
-use crate::dynamo::replica::VersionedWrite;
+use crate::dynamo::replica::{UnconfirmedVersions, VersionedWrite};
 use crate::kv::{Counted, Error, ErrorCode, Outcome};
 use crate::protocol::causality::{Dot, ExpiryChange, Object};
 use crate::protocol::quorum::{Explain, NoVote, PutAction, PutCore, PutFailure};
+use crate::protocol::ring::BucketKind;
 use crate::protocol::types::{Mono, StoreId, Wall};
 
 /// The outcome of one asynchronous step of a write.
@@ -73,8 +74,8 @@ pub(super) struct WriteTask {
     pub(super) layout_retries: Vec<StoreId>,
     /// The owners that were sent the write again because they had returned.
     pub(super) resent: Vec<StoreId>,
-    /// The owners whose acks showed siblings that a blind delete or overwrite had not seen, or an expiry that conflicts
-    /// with that of an update.
+    /// The owners whose acks showed siblings that the write had not seen, or an expiry that conflicts with that of an
+    /// update.
     pub(super) differing: Vec<StoreId>,
 }
 
@@ -83,6 +84,11 @@ impl WriteTask {
     pub(super) fn finish(&mut self, action: PutAction, core: &PutCore, versioned: &VersionedWrite) {
         // From now on, a duplicate request finds its ID in the object.
         self.idempotency_claim = None;
+
+        let is_confirmed = self.differing.is_empty() && self.write.confirms_version();
+        if is_confirmed && matches!(action, PutAction::Answer(_)) && self.located.kind() == BucketKind::Siblings {
+            UnconfirmedVersions::of(&self.coordinator.inner.replica).confirm(versioned.dot);
+        }
 
         let explain = self.located.explain(core.recorder(), self.explain_from, || self.coordinator.now());
         let result = match action {

@@ -21,7 +21,7 @@ use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::{CoordinatedWrite, QuorumWrite};
 use crate::dynamo::coordinator::replies::is_layout_mismatch;
 use crate::dynamo::coordinator::state::Coordinator;
-use crate::dynamo::replica::VersionedWrite;
+use crate::dynamo::replica::{UnconfirmedVersions, VersionedWrite};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{Bug, bugs};
 use crate::platform::transport::messages::{Read, ReplyBody, RequestBody};
@@ -30,6 +30,7 @@ use crate::protocol::causality::{Dot, ExpiryChange, Object, Sibling, Supersedes,
 use crate::protocol::gc::Epoch;
 use crate::protocol::pacing::Backoff;
 use crate::protocol::types::StoreId;
+use crate::protocol::types::retry::AttemptLookup;
 
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(5), cap: Duration::from_millis(200) };
 
@@ -108,8 +109,14 @@ impl Unseen {
         let mut failures = 0;
         let cause = loop {
             let failure = match env.timeout(deadline.left(), Box::pin(self.write_again())).await {
-                Ok(Ok(None)) => return Ok(wrote),
-                Ok(Ok(Some(again))) => return Ok(CoordinatedWrite { replayed: wrote.replayed, ..again }),
+                Ok(Ok(again)) => {
+                    // The local copy now has what the acks showed.
+                    if self.write.confirms_version() {
+                        UnconfirmedVersions::of(&coordinator.inner.replica).confirm(self.first.dot);
+                    }
+                    let replayed = wrote.replayed;
+                    return Ok(again.map_or(wrote, |again| CoordinatedWrite { replayed, ..again }));
+                }
                 Ok(Err(failure)) => failure,
                 Err(_) => break "the timeout has passed".to_owned(),
             };
@@ -204,7 +211,20 @@ impl Unseen {
             None if self.needs_second_version(located, merged).await? => write.replaces = Some(self.first.dot),
             None => return self.repair(located, merged, copies).await.map(|()| None),
         }
+
+        if located.kind().data_type().is_none() && self.is_copy(merged) {
+            let detail = "another copy of this request was applied, and later writes may have followed it";
+            return Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail).into());
+        }
         Ok(Some(write))
+    }
+
+    /// Returns whether the write claims to be a first attempt, and is not the only one. Its caller may have finished long
+    /// ago, so it must replace nothing more (I-ONCE).
+    fn is_copy(&self, merged: &Object) -> bool {
+        let QuorumWrite { request, lookup, first_attempt, .. } = self.write;
+        let is_repeated = self.first.replayed || request.is_some_and(|(id, _)| merged.has_several_attempts(id));
+        is_repeated && lookup == AttemptLookup::UnlessMerged && first_attempt.is_none()
     }
 
     /// Returns the siblings that would keep a read from showing only this write.

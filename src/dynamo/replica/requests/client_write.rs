@@ -9,10 +9,11 @@ use crate::dynamo::replica::hints::HintWork;
 use crate::dynamo::replica::identity::{DotSource, WriteBlockReason};
 use crate::dynamo::replica::place::Place;
 use crate::dynamo::replica::shard::{Loaded, Shard};
-use crate::dynamo::replica::{Claim, ReplicaError};
+use crate::dynamo::replica::{Claim, KeyMemory, LoggedRequest, ReplicaError, SkippedLookup};
 use crate::protocol::causality::mergeable::{Command, Rejection, Writer};
 use crate::protocol::causality::{
     self, Dot, ExpiryChange, MergeRules, MintedWrite, NodeClock, Object, Supersedes, digest_of_record, encode_object,
+    stamp_of_retry,
 };
 use crate::protocol::gc::{Epoch, GcState};
 use crate::protocol::types::retry::FirstAttempt;
@@ -41,9 +42,22 @@ pub(crate) struct LocalWrite {
     pub(crate) replaces: Option<Dot>,
     /// For a retry, the time since which the object must remember all requests.
     pub(crate) first_attempt: Option<FirstAttempt>,
+    pub(crate) skipped_lookup: Option<SkippedLookup>,
     pub(crate) expiry: ExpiryChange,
     /// The time for which this replica may have missed touches. A value that expired since then may be live elsewhere.
     pub(crate) behind: Duration,
+}
+
+impl LocalWrite {
+    fn is_update(&self) -> bool {
+        Command::data_type_of(&self.change.payload).is_some()
+    }
+
+    fn logged_request(&self) -> Option<LoggedRequest> {
+        let (id, _) = self.change.request?;
+        let memory = if self.is_update() { KeyMemory::Ledger } else { KeyMemory::Object };
+        Some(LoggedRequest::at(id.short(), memory, &self.place))
+    }
 }
 
 /// A write that has its dot and can be replicated, but may not be locally durable yet.
@@ -97,6 +111,10 @@ impl Shard {
         if !minted.replayed {
             self.conflicts.record(&write.place.stored, &entry.object, &minted.object, || self.env.clock.now());
             self.leads.record(&write.place.stored, &entry.object, &minted.object);
+            write.logged_request().into_iter().for_each(|request| self.requests.record(request));
+            if !write.rules.last_write_wins && !write.is_update() {
+                self.unconfirmed.insert(minted.dot);
+            }
             self.store_write(entry, &minted, write);
         }
         Ok(minted)
@@ -145,7 +163,9 @@ impl Shard {
         let LocalWrite { place, change, rules, .. } = write;
         let epoch = self.epoch(place.partition);
 
-        let first_attempt = write.first_attempt.map(|first| self.health.disk_space().pressure().backdate(first));
+        let first_attempt =
+            write.logged_request().and_then(|request| self.requests.first_attempt(request, write.first_attempt));
+        let first_attempt = first_attempt.map(|first| self.health.disk_space().pressure().backdate(first));
         let below_attempts = match first_attempt {
             Some(first) if hint_ownership_id.is_none() => self.leads.below_attempts(&place.stored, local, first),
             _ => Stamp::default(),
@@ -153,6 +173,8 @@ impl Shard {
         if let Some(dot) = self.find_earlier_attempt(local, write, first_attempt, below_attempts)? {
             return Ok(VersionedWrite::encode(local.clone(), dot, true, epoch));
         }
+
+        self.check_skipped_lookup(local, write)?;
 
         if change.payload.value.is_some()
             && self.health.disk_space().is_below_reserve()
@@ -177,7 +199,11 @@ impl Shard {
             return self.apply_update(local, write, &command, writer);
         }
 
-        let minted = self.apply_change(local, write, actor, wall, reading, minter.floor.max(above));
+        let floor = minter.floor.max(above);
+        if first_attempt.is_some() {
+            reading = stamp_of_retry(reading.max(greatest_stamp_before(local, write).max(floor).next()));
+        }
+        let minted = self.apply_change(local, write, actor, wall, reading, floor);
         if minted.dot.stamp == Stamp(u64::MAX) {
             return Err(ReplicaError::EndOfTime);
         }
@@ -227,6 +253,19 @@ impl Shard {
             }
         }
         Ok(None)
+    }
+
+    /// Fails if a write that has skipped its lookup could be a late copy that replaces a later write (I-ONCE).
+    fn check_skipped_lookup(&self, local: &Object, write: &LocalWrite) -> Result<(), ReplicaError> {
+        let Some(skipped) = write.skipped_lookup else { return Ok(()) };
+        let own = self.identity.actor_id(write.place.partition);
+        let FirstAttempt(since) =
+            FirstAttempt::of_age(write.rules.idempotency_window, self.env.clock.wall(), self.drift);
+        if self.unconfirmed.allow(skipped, local, own, Stamp::at(since)) {
+            Ok(())
+        } else {
+            Err(ReplicaError::NeedsLookup)
+        }
     }
 
     /// Returns the wall time of a write and the next reading of the node's clock, which the stored lease covers.
@@ -316,6 +355,15 @@ impl Shard {
         }
         causality::write(base, change, actor, reading, floor, &write.rules)
     }
+}
+
+/// Returns the newest timestamp that the new version of a write must exceed.
+fn greatest_stamp_before(local: &Object, write: &LocalWrite) -> Stamp {
+    let seen_by_client = match &write.change.supersedes {
+        Supersedes::Covered(context) => context.greatest_stamp(),
+        Supersedes::Tombstones | Supersedes::Seen => None,
+    };
+    local.greatest_stamp().max(seen_by_client).unwrap_or_default()
 }
 
 /// Returns whether an owner must use the wall time when the node's clock leads it, as it does after a restart.

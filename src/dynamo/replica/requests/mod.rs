@@ -10,4 +10,6 @@ pub(super) mod mergeable;
 pub(super) mod queue_memory;
 pub(super) mod read;
 pub(super) mod register;
+pub(super) mod request_log;
+pub(super) mod unconfirmed;
 mod values;

@@ -9,11 +9,11 @@ use thiserror::Error;
 
 use super::entry::{Entry, Head, LONG_AGO};
 use super::fold::Fold;
-use super::ledger::{Increment, Item, Request, stamp_of_retry};
+use super::ledger::{Increment, Item, Request};
 use super::state::{Lifetime, State, Stored};
 use super::{DataType, Update, context};
 use crate::protocol::causality::{
-    Dot, Horizon, MintedWrite, Object, Payload, RecordError, Sibling, Supersedes, VersionVector, Write,
+    Dot, Horizon, MintedWrite, Object, Payload, RecordError, Sibling, Supersedes, VersionVector, Write, stamp_of_retry,
 };
 use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{ActorId, Stamp, Wall};
@@ -308,10 +308,15 @@ impl<'a> Edit<'a> {
 
     /// Builds the new object: the remaining entries of `local`, the new ones and one head.
     fn finish(mut self, local: &Object, command: &Command, lifetime: Lifetime) -> MintedWrite {
+        let needs_item = self.request.is_some() && command.update.increments().next().is_none();
+        if needs_item && self.writer.first_attempt.is_some() {
+            self.next_stamp = stamp_of_retry(self.next_stamp);
+        }
+
         let dot = self.next_dot();
         let Writer { actor, now, idempotency_window, .. } = self.writer;
         let State { mut ledger, entries, .. } = self.state;
-        if self.request.is_some() && command.update.increments().next().is_none() {
+        if needs_item {
             ledger.append(Item { stamp: dot.stamp, actor, request: self.request, increment: None });
         }
         let share_id = |stored: &Stored<'_>| match stored.entry {

@@ -119,6 +119,17 @@ impl Payload {
     }
 }
 
+impl Object {
+    /// Calls `visit` with the ID and timestamp of each update in this counter, set or map that `known` has not seen.
+    pub(crate) fn visit_updates_unknown_to(&self, known: &Self, mut visit: impl FnMut(u64, Stamp)) {
+        let heads = self.siblings.iter().filter(|sibling| !known.context.covers(sibling.dot) && sibling.is_head());
+        for head in heads.flat_map(|sibling| &sibling.payloads).flat_map(Head::decode) {
+            let unknown = head.ledger.requests().filter(|(dot, _)| !known.context.covers(*dot));
+            unknown.for_each(|(dot, id)| visit(id, dot.stamp));
+        }
+    }
+}
+
 impl Sibling {
     /// Returns whether the sibling is the head of a counter, set or map, and so holds none of its data.
     pub(crate) fn is_head(&self) -> bool {

@@ -17,7 +17,7 @@ use bytes::BufMut;
 
 use super::entry::{put_signed, signed};
 use crate::protocol::causality::codec::{Input, put_dot, put_int, put_len};
-use crate::protocol::causality::{Dot, Fingerprint, RecordError, RequestId};
+use crate::protocol::causality::{Dot, Fingerprint, RecordError, RequestId, stamp_of_retry};
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::{ActorId, Stamp, Wall};
 
@@ -33,12 +33,6 @@ pub(super) const MAX_ORPHANS: usize = 1024;
 /// Identifies a share by the dot of its first increment.
 pub(super) type ShareId = Dot;
 
-/// Returns the timestamp for the increment of a retry: the last of the millisecond. That marks it within the stored
-/// format. Another increment that gets such a timestamp only stays in the log for longer.
-pub(super) const fn stamp_of_retry(lowest: Stamp) -> Stamp {
-    Stamp(lowest.0 | ((1 << Stamp::LOGICAL_BITS) - 1))
-}
-
 /// Short hashes of a request's idempotency key and of its contents.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Request {
@@ -48,7 +42,7 @@ pub(super) struct Request {
 
 impl From<(RequestId, Fingerprint)> for Request {
     fn from((id, fingerprint): (RequestId, Fingerprint)) -> Self {
-        Self { id: u128::from_le_bytes(id.0) as u64, fingerprint: u128::from_le_bytes(fingerprint.0) as u32 }
+        Self { id: id.short(), fingerprint: u128::from_le_bytes(fingerprint.0) as u32 }
     }
 }
 
@@ -62,8 +56,8 @@ pub(super) struct Item {
 }
 
 impl Item {
-    fn is_retried_increment(&self) -> bool {
-        self.request.is_some() && self.increment.is_some() && self.stamp == stamp_of_retry(self.stamp)
+    fn is_retry(&self) -> bool {
+        self.request.is_some() && self.stamp == stamp_of_retry(self.stamp)
     }
 }
 
@@ -136,6 +130,11 @@ impl Ledger {
 
     pub(super) fn has_deductions(&self) -> bool {
         !self.deductions.is_empty()
+    }
+
+    /// Iterates over the dot and the ID of each logged request.
+    pub(super) fn requests(&self) -> impl Iterator<Item = (Dot, u64)> {
+        self.log.iter().filter_map(|item| Some((Dot::new(item.actor, item.stamp), item.request?.id)))
     }
 
     /// Iterates over the logged requests that have this ID.
@@ -222,8 +221,8 @@ impl Ledger {
             deduction.written_at = now;
         }
 
-        // The first attempt may be on a replica that is cut off. Only the retry's item can then cancel one of the two.
-        let stays = |at: &usize| self.log[*at].is_retried_increment() && duplicates.iter().all(|(own, ..)| own != at);
+        // The first attempt may be on its way, or on a replica that is cut off. Only the retry's item can then cancel it.
+        let stays = |at: &usize| self.log[*at].is_retry() && duplicates.iter().all(|(own, ..)| own != at);
         let retries: Vec<Item> =
             (outdated..surplus).rev().filter(stays).take(MAX_KEPT_RETRIES).map(|at| self.log[at]).collect();
         self.log.splice(..surplus, retries.into_iter().rev());

@@ -66,6 +66,7 @@ pub(super) async fn parse_write(
         lookup: params::attempt_lookup(&parts.headers, query.boolean("one_round_trip")?)?,
         inherits_expiry: parts.method == Method::PUT && params::has_mark(&parts.headers, wire::INHERIT)?,
         keep_ttl: query.flag("keep_ttl")?,
+        overwrites: query.flag("overwrite")?,
         patch: query.flag("touch")?.then_some(Patch::Touch),
         ..WriteRequest::new(id, None)
     };
