@@ -20,6 +20,7 @@ use crate::platform::env::BoxFuture;
 use crate::protocol::causality::clock_verdict::ClusterTime;
 use crate::protocol::causality::{BlindWrites, Dot, ROOT_META};
 use crate::protocol::quorum::Explain;
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{ActorId, Bucket, Digest, ObjectId, Stamp, Wall};
 
 /// The context of a key without a value.
@@ -37,6 +38,12 @@ pub(crate) trait AtomicKv: Send + Sync {
     fn apply(&self, id: ObjectId, operation: Operation, timeout: Duration) -> BoxFuture<'_, Result<Applied, Error>>;
 
     fn cluster_time(&self) -> ClusterTime;
+
+    /// Returns whether no member is known to run a release that refuses an operation with a write ID.
+    fn accepts_write_ids(&self) -> bool;
+
+    /// Returns the bound for the repeats of a write that begins now.
+    fn first_attempt_now(&self) -> FirstAttempt;
 
     /// Returns whether the bucket has atomic operations, and every member can take part in a transaction.
     fn has_transactions(&self, bucket: &Bucket) -> bool;
@@ -208,6 +215,7 @@ impl WriteRequest {
             action,
             condition,
             idempotency,
+            write_id: None,
             first_attempt: None,
             max_value: rules.max_value,
             default_ttl: if self.keep_ttl { options.ttl.within(rules.ttl) } else { rules.ttl },

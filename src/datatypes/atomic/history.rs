@@ -33,6 +33,9 @@ pub(super) const MAX_PROPOSERS: usize = 8;
 pub(super) const MAX_REQUESTS_PER_ROUTE: usize = 128;
 /// Number of results remembered per key.
 pub(super) const MAX_REQUESTS: usize = 1024;
+/// The routes that retries take in turn, and no other request. A late first attempt must find its retry, so other traffic
+/// cannot evict one, and they do not count toward [`MAX_REQUESTS`]. Any release that evicts by route detects their eviction.
+const RETRY_ROUTES: [u16; 2] = [u16::MAX - 1, u16::MAX];
 
 /// A proposal that changed the key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,10 +50,16 @@ pub(super) struct AttemptRecord {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct RequestRecord {
     pub(super) request: Idempotency,
-    /// Hash of the node that received the request and the node that proposed it.
+    /// Hash of the node that received the request and the node that proposed it, or one of [`RETRY_ROUTES`].
     pub(super) route: u16,
     pub(super) at: Wall,
     pub(super) applied: Applied,
+}
+
+impl RequestRecord {
+    fn is_retry(&self) -> bool {
+        RETRY_ROUTES.contains(&self.route)
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -95,7 +104,8 @@ impl History {
         self.requests.iter().find(|known| known.request.id == id)
     }
 
-    /// Returns the time up to which requests may have been evicted to stay within the limits.
+    /// Returns the time up to which requests may have been evicted to stay within the limits. Retries count toward
+    /// the total here, because a proposer of release 0.8.0 evicts by that.
     pub(super) fn evicted_until(&self) -> Option<Wall> {
         let mut counts = BTreeMap::<u16, usize>::new();
         let mut newest_first = self.requests.iter().rev().zip(1..);
@@ -108,7 +118,14 @@ impl History {
     }
 
     pub(super) fn add_request(&mut self, request: RequestRecord) {
-        self.requests.push(request);
+        self.requests.push(RequestRecord { route: request.route.min(RETRY_ROUTES[0] - 1), ..request });
+    }
+
+    /// Adds a request that ran as a retry, and whose first attempt may yet arrive.
+    pub(super) fn add_retry(&mut self, request: RequestRecord) {
+        let last = self.requests.iter().rfind(|known| known.is_retry()).map(|known| known.route);
+        let route = RETRY_ROUTES[usize::from(last == Some(RETRY_ROUTES[0]))];
+        self.requests.push(RequestRecord { route, ..request });
     }
 
     /// Forgets the requests that are older than `window` or exceed the limits. `now` is `None` if the time is unknown.
@@ -128,7 +145,13 @@ impl History {
             *on_route -= 1;
             *on_route < MAX_REQUESTS_PER_ROUTE
         });
-        self.requests.drain(..self.requests.len().saturating_sub(MAX_REQUESTS));
+
+        let mut first_attempts = self.requests.iter().filter(|known| !known.is_retry()).count();
+        self.requests.retain(|known| {
+            let is_evicted = !known.is_retry() && first_attempts > MAX_REQUESTS;
+            first_attempts -= usize::from(is_evicted);
+            !is_evicted
+        });
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {

@@ -8,6 +8,7 @@ mod attempts;
 mod history;
 mod operation;
 mod register;
+mod replies;
 mod step;
 
 #[cfg(test)]
@@ -17,6 +18,9 @@ pub(crate) use attempts::Attempts;
 pub use operation::Condition;
 pub(crate) use operation::{Action, Applied, Expiry, Idempotency, Operation};
 pub(crate) use register::{Moment, Register};
+#[cfg(feature = "redis")]
+pub(crate) use replies::LARGE_OUTPUT_BYTES;
+pub(crate) use replies::WriteId;
 pub(crate) use step::Step;
 
 pub(crate) use crate::protocol::types::entry::{Change, Entry, Rejection};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Step;
+use super::{Step, WriteId};
 use crate::datatypes::btree::Pages;
 use crate::datatypes::redis::{Context, Program};
 use crate::protocol::types::Wall;
@@ -68,7 +68,9 @@ pub(crate) struct Operation {
     pub(crate) action: Action,
     pub(crate) condition: Option<Condition>,
     pub(crate) idempotency: Option<Idempotency>,
-    /// Set if the operation has an idempotency key, and another attempt may have been applied.
+    /// Takes the place of an idempotency key in an [`Action::Redis`].
+    pub(crate) write_id: Option<WriteId>,
+    /// Set if the operation has an idempotency key or a write ID, and another attempt may have been applied.
     pub(crate) first_attempt: Option<FirstAttempt>,
     /// Maximum size of the resulting value in bytes.
     pub(crate) max_value: u64,
@@ -112,12 +114,25 @@ impl Applied {
 impl Operation {
     /// Creates an unconditional operation without limits.
     pub(crate) const fn new(action: Action) -> Self {
-        Self { action, condition: None, idempotency: None, first_attempt: None, max_value: u64::MAX, default_ttl: None }
+        Self {
+            action,
+            condition: None,
+            idempotency: None,
+            write_id: None,
+            first_attempt: None,
+            max_value: u64::MAX,
+            default_ttl: None,
+        }
     }
 
     /// Returns whether the operation never changes the key.
     pub(crate) fn is_read(&self) -> bool {
         matches!(self.action, Action::Read) || matches!(self.step(), Some(Step::Peek { .. }))
+    }
+
+    /// Returns whether the key recognises another attempt of the operation.
+    pub(crate) const fn has_id(&self) -> bool {
+        self.idempotency.is_some() || self.write_id.is_some()
     }
 
     pub(crate) fn step(&self) -> Option<&Step> {
@@ -206,7 +221,8 @@ impl Operation {
     /// Returns the program, if its result depends on nothing but the key's value.
     fn unconditional_program(&self) -> Option<&Program> {
         let Action::Redis(program) = &self.action else { return None };
-        (program.watched.is_none() && self.condition.is_none() && self.idempotency.is_none()).then_some(program)
+        let is_new = self.idempotency.is_none() && self.first_attempt.is_none();
+        (program.watched.is_none() && self.condition.is_none() && is_new).then_some(program)
     }
 
     /// Returns whether the two operations can be [applied together](Operation::apply_together).

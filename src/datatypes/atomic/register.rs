@@ -1,11 +1,14 @@
-//! The content of a proposal: a key's value, version and history.
+//! The content of a proposal: a key's value, version, history and replies.
 
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
+use bytes::Bytes;
+use prost::Message;
 
 use super::history::{History, RequestRecord, UNDATED, UnreadableHistory};
+use super::replies::Replies;
 use super::{Action, Applied, Change, Entry, Operation, Rejection, Version};
 use crate::datatypes::btree::{LARGE_BACKLOG, Pages};
 use crate::datatypes::redis::paged::backlog_of;
@@ -16,6 +19,8 @@ use crate::protocol::types::{Stamp, Wall};
 
 /// Reserved metadata entry that holds the encoded [`History`] in base64.
 const HISTORY: &str = "\0history";
+/// Reserved metadata entry that holds the encoded [`Replies`] in base64.
+pub(super) const REPLIES: &str = "\0replies";
 
 /// The proposer's surroundings when it executes a batch.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +45,7 @@ pub(crate) struct Register {
     pub(crate) version: Version,
     pub(crate) lock: Option<Lock>,
     pub(super) history: History,
+    pub(super) replies: Replies,
     /// The time at which the key lost its value, or zero. Unlike a proposal's ballot, a failed operation does not change it.
     pub(crate) deleted_at: Wall,
 }
@@ -48,13 +54,17 @@ impl Register {
     /// Returns the state in the object's highest proposal, or the initial state if it has none.
     pub(crate) fn of(object: &Object) -> Result<Self, UnreadableHistory> {
         let Some(payload) = proposed_payload(object) else { return Ok(Self::default()) };
-        let encoded = payload.meta.get(HISTORY).and_then(|text| STANDARD_NO_PAD.decode(text).ok());
-        let state =
-            Self { history: History::decode(encoded.ok_or(UnreadableHistory)?.into())?, ..Self::to_read(object) };
+        let decode = |name: &str| STANDARD_NO_PAD.decode(payload.meta.get(name)?).ok().map(Bytes::from);
+        let history = History::decode(decode(HISTORY).ok_or(UnreadableHistory)?)?;
+        let proposed_at = || object.proposal().map_or(UNDATED, |proposal| proposal.dot.stamp.wall());
+        let replies = decode(REPLIES).and_then(|encoded| Replies::decode(encoded).ok());
+        let replies = replies.unwrap_or_else(|| Replies::forgotten_until(proposed_at()));
+
+        let state = Self { history, replies, ..Self::to_read(object) };
         if state.lock.is_some() == object.is_locked() { Ok(state) } else { Err(UnreadableHistory) }
     }
 
-    /// Like [`Register::of`], but skips the history, which only writes need.
+    /// Like [`Register::of`], but skips the history and the replies, which only writes need.
     pub(crate) fn to_read(object: &Object) -> Self {
         let Some(payload) = proposed_payload(object) else { return Self::default() };
         let mut meta = payload.client_meta();
@@ -72,6 +82,7 @@ impl Register {
             version: Version(payload.proposed_version().unwrap_or_default()),
             lock,
             history: History::default(),
+            replies: Replies::default(),
             deleted_at: if payload.value.is_none() { payload.written_at } else { Wall(0) },
         }
     }
@@ -84,6 +95,7 @@ impl Register {
             Payload { value: Some(value), content_type, meta, written_at, expires_at }
         });
         payload.meta.insert(HISTORY.to_owned(), STANDARD_NO_PAD.encode(self.history.encode()));
+        payload.meta.insert(REPLIES.to_owned(), STANDARD_NO_PAD.encode(self.replies.encode_to_vec()));
         payload.meta.extend(self.lock.map(|lock| (LOCK_META.to_owned(), STANDARD_NO_PAD.encode(lock.encode()))));
         payload.into_proposal(ballot, self.version.0)
     }
@@ -95,7 +107,7 @@ impl Register {
         moment: Moment,
         pages: &Pages,
     ) -> Vec<Applied> {
-        self.history.trim(moment.is_time_known.then_some(moment.now), moment.idempotency_window);
+        self.trim(moment);
         let operations: Vec<_> = operations.into_iter().collect();
         let mut results: Vec<Applied> = Vec::new();
         for group in operations.chunk_by(|first, second| first.0.can_share_run(second.0)) {
@@ -117,8 +129,14 @@ impl Register {
                 applied.backlog = backlog;
             }
         }
-        self.history.trim(moment.is_time_known.then_some(moment.now), moment.idempotency_window);
+        self.trim(moment);
         results
+    }
+
+    fn trim(&mut self, moment: Moment) {
+        let now = moment.is_time_known.then_some(moment.now);
+        self.history.trim(now, moment.idempotency_window);
+        self.replies.trim(now, moment.idempotency_window);
     }
 
     /// Returns whether the operations would set or apply an expiry, by running them at a time when nothing has expired.
@@ -171,14 +189,21 @@ impl Register {
     /// Executes Redis programs as one change. Returns `None` if each has to run alone.
     fn execute_together(&mut self, group: &[(&Operation, u16)], moment: Moment, pages: &Pages) -> Option<Vec<Applied>> {
         self.expire(moment);
-        if self.lock.is_some() {
+        let mut ids = group.iter().filter_map(|(operation, _)| operation.write_id);
+        if self.lock.is_some() || ids.any(|id| self.replies.find(&id).is_some()) {
             return None;
         }
 
         let operations: Vec<_> = group.iter().map(|(operation, _)| *operation).collect();
         let (change, outputs) = Operation::apply_together(&operations, self.entry.as_ref(), moment.now, pages)?;
+        let before = self.version;
         self.change(change, self.next_version(moment), moment.now);
-        Some(outputs.into_iter().map(|output| self.result(Ok(output))).collect())
+
+        let results: Vec<_> = outputs.into_iter().map(|output| self.result(Ok(output))).collect();
+        for (operation, applied) in operations.into_iter().zip(&results) {
+            self.keep_reply(operation, applied, before);
+        }
+        Some(results)
     }
 
     fn execute(&mut self, operation: &Operation, route: u16, moment: Moment, pages: &Pages) -> Applied {
@@ -192,11 +217,18 @@ impl Register {
                 self.result(Err(Rejection::KeyReused))
             };
         }
+        if let Some(earlier) = operation.write_id.and_then(|id| self.replies.find(&id)) {
+            return Applied { replayed: true, ..self.result(earlier) };
+        }
+        // Only the history evicts by number.
+        let evicted_until = || operation.idempotency.and_then(|_| self.history.evicted_until());
         if let Some(first) = operation.first_attempt
-            && first.may_be_forgotten(moment.now, moment.idempotency_window, self.history.evicted_until())
+            && first.may_be_forgotten(moment.now, moment.idempotency_window, evicted_until())
         {
             return self.result(Err(Rejection::RetryTooOld));
         }
+
+        let before = self.version;
         let current = self.entry.as_ref();
         let next = self.next_version(moment);
         let output = operation.apply_with_lock(current, [self.version, next], &mut self.lock, moment.now, pages);
@@ -205,14 +237,32 @@ impl Register {
             output
         });
         let applied = self.result(output);
+
+        self.keep_reply(operation, &applied, before);
         if let Some(request) = operation.idempotency
             && applied.blocker().is_none()
         {
             let at = if moment.is_time_known { moment.now } else { UNDATED };
-            self.history.add_request(RequestRecord { request, route, at, applied: applied.clone() });
+            let record = RequestRecord { request, route, at, applied: applied.clone() };
+            match operation.first_attempt {
+                Some(_) => self.history.add_retry(record),
+                None => self.history.add_request(record),
+            }
         }
         let entry = if operation.returns_entry(self.version) { self.entry.clone() } else { None };
         Applied { entry, gc_epoch: operation.step().map_or(0, |_| moment.gc_epoch), ..applied }
+    }
+
+    /// Stores the reply of a listener's write, which has found the key at version `before`.
+    ///
+    /// A first attempt that changed nothing can simply run again. A repeat is stored in any case: if a pop has found
+    /// nothing, its late first attempt must not take an element.
+    fn keep_reply(&mut self, operation: &Operation, applied: &Applied, before: Version) {
+        let Some(id) = &operation.write_id else { return };
+        if applied.blocker().is_none() && (applied.version != before || operation.first_attempt.is_some()) {
+            self.replies.add(id, &applied.output);
+        }
+        self.replies.drop_finished(id);
     }
 
     /// Returns the version of the next change. Locking fixes it, so that a transaction knows it before it commits.
@@ -220,13 +270,13 @@ impl Register {
         self.lock.map_or_else(|| self.version.next(moment.gc_epoch.max(moment.version_floor)), |lock| lock.next)
     }
 
-    fn result(&self, output: Result<bytes::Bytes, Rejection>) -> Applied {
+    fn result(&self, output: Result<Bytes, Rejection>) -> Applied {
         Applied { lock: self.lock.map(Box::new), ..Applied::new(output, self.version, self.entry.as_ref()) }
     }
 
     /// Returns the result of a read of this state.
     pub(crate) fn into_read(self) -> Applied {
-        let result = self.result(Ok(bytes::Bytes::new()));
+        let result = self.result(Ok(Bytes::new()));
         Applied { entry: self.entry, ..result }
     }
 }

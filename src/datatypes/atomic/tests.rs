@@ -1,3 +1,5 @@
+mod replies;
+
 use std::time::Duration;
 
 use proptest::prelude::*;
@@ -6,6 +8,7 @@ use super::history::{History, MAX_PROPOSERS, MAX_REQUESTS, MAX_REQUESTS_PER_ROUT
 use super::*;
 use crate::datatypes::btree::Pages;
 use crate::protocol::causality::{MergeRules, Object, Payload, Supersedes, VersionVector, Write, write};
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{ActorId, Stamp, Wall};
 
 const START: Moment = Moment {
@@ -106,6 +109,49 @@ fn retry_gets_the_first_result_until_its_own_route_evicts_it() {
 
     (2..40).for_each(|route| traffic(&mut register, route, 100));
     assert_eq!((0..10_000).filter_map(|id| register.history.request(id)).count(), MAX_REQUESTS);
+}
+
+fn retried(id: u64, first_attempt: Wall, operation: Operation) -> Operation {
+    Operation { first_attempt: Some(FirstAttempt(first_attempt)), ..keyed(id, operation) }
+}
+
+#[test]
+fn late_first_attempt_finds_its_retry_on_a_busy_key() {
+    let mut register = Register::default();
+    let create = Operation { condition: Some(Condition::Absent), ..put("0", Expiry::Never) };
+    let applied = run(&mut register, &retried(0, START.now, increment(5)), START);
+    let rejected = run(&mut register, &retried(1, START.now, create.clone()), START);
+    assert_eq!(rejected.output, Err(Rejection::ConditionFailed));
+
+    // A thousand writes a second, on more routes than fit, some of which hash to those of retries.
+    let mut moment = START;
+    for id in 2..3_000 {
+        moment.now = START.now + Duration::from_millis(id);
+        let route = u16::MAX - (id % 12) as u16;
+        let results = register.execute_all([(&keyed(id, increment(1)), route)], moment, &Pages::default());
+        assert!(results[0].output.is_ok() && !results[0].replayed, "write {id}");
+    }
+    run(&mut register, &Operation::new(Action::Delete), moment);
+
+    assert_eq!(run(&mut register, &keyed(0, increment(5)), moment), Applied { replayed: true, ..applied });
+    assert_eq!(run(&mut register, &keyed(1, create), moment), Applied { replayed: true, ..rejected });
+    let evicted = retried(2, START.now + Duration::from_millis(2), increment(1));
+    assert_eq!(run(&mut register, &evicted, moment).output, Err(Rejection::RetryTooOld));
+    assert!(register.entry.is_none());
+}
+
+#[test]
+fn evicted_retry_is_refused() {
+    let mut register = Register::default();
+    let at = |id| Moment { now: START.now + Duration::from_millis(id), ..START };
+    let retry = |id| retried(id, at(id).now, increment(1));
+    let kept = 2 * MAX_REQUESTS_PER_ROUTE as u64;
+    for id in 0..=kept {
+        assert!(run(&mut register, &retry(id), at(id)).output.is_ok(), "retry {id}");
+    }
+
+    assert!((1..=kept).all(|id| run(&mut register, &retry(id), at(kept)).replayed));
+    assert_eq!(run(&mut register, &retry(0), at(kept)).output, Err(Rejection::RetryTooOld));
 }
 
 #[test]

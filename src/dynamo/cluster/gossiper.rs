@@ -259,9 +259,13 @@ impl Gossiper {
 
     /// Returns the name of a member that last ran a release before the previous one. It can be down.
     pub(crate) fn too_old_member(&self) -> Option<String> {
+        self.member_before(Release::PREVIOUS)
+    }
+
+    /// Returns the name of a member that last ran a release before `oldest`. It can be down.
+    pub(crate) fn member_before(&self, oldest: Release) -> Option<String> {
         let (layout, gossip) = (self.inner.manager.newest()?, self.snapshot());
-        let is_too_old =
-            |member: &&Member| gossip.release_of(member.node).is_some_and(|release| release < Release::PREVIOUS);
+        let is_too_old = |member: &&Member| gossip.release_of(member.node).is_some_and(|release| release < oldest);
         layout.members().iter().find(is_too_old).map(|member| member.name.clone())
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::{Message, Oneof};
 
 use super::step_messages::WireStep;
-use crate::datatypes::atomic::{Action, Applied, Condition, Expiry, Idempotency, Operation, Rejection};
+use crate::datatypes::atomic::{Action, Applied, Condition, Expiry, Idempotency, Operation, Rejection, WriteId};
 use crate::datatypes::redis::{Program, Protocol};
 use crate::kv::millis;
 use crate::platform::transport::messages::extension::{Extension, forwarded_writes};
@@ -120,7 +120,7 @@ impl Extension for ForwardedOperation {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct WireOperation {
-    #[prost(oneof = "WireAction", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "WireAction", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     action: Option<WireAction>,
     /// Absent for [`Expiry::Keep`].
     #[prost(oneof = "WireExpiry", tags = "16, 17, 18")]
@@ -155,6 +155,36 @@ enum WireAction {
     Step(WireStep),
     #[prost(message, tag = "7")]
     Touch(()),
+    /// Release 0.8.0 would ignore an ID in a new field, but refuses a new action.
+    #[prost(message, tag = "8")]
+    RedisWithId(WireProgramWithId),
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WireProgramWithId {
+    #[prost(message, required, tag = "1")]
+    program: WireProgram,
+    #[prost(fixed64, tag = "2")]
+    listener: u64,
+    #[prost(uint64, tag = "3")]
+    sequence: u64,
+    #[prost(uint32, tag = "4")]
+    lane: u32,
+    #[prost(uint64, tag = "5")]
+    oldest_pending: u64,
+    #[prost(uint64, tag = "6")]
+    began_ms: u64,
+}
+
+impl WireProgramWithId {
+    fn new(program: Program, WriteId { listener, sequence, lane, oldest_pending, began }: WriteId) -> Self {
+        Self { program: program.into(), listener, sequence, lane, oldest_pending, began_ms: began.0.0 }
+    }
+
+    const fn id(&self) -> WriteId {
+        let Self { listener, sequence, lane, oldest_pending, began_ms, .. } = *self;
+        WriteId { listener, sequence, lane, oldest_pending, began: FirstAttempt(Wall(began_ms)) }
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -236,14 +266,19 @@ impl From<WireProgram> for Program {
 }
 
 impl From<Operation> for WireOperation {
-    fn from(Operation { action, condition, idempotency, first_attempt, max_value, default_ttl }: Operation) -> Self {
+    fn from(
+        Operation { action, condition, idempotency, write_id, first_attempt, max_value, default_ttl }: Operation,
+    ) -> Self {
         let (action, expiry) = match action {
             Action::Read => (WireAction::Read(()), Expiry::Keep),
             Action::Put(entry, expiry) => (WireAction::Put(entry.into()), expiry),
             Action::Delete => (WireAction::Delete(()), Expiry::Keep),
             Action::Increment(amount, expiry) => (WireAction::Increment(amount), expiry),
             Action::Touch(expiry) => (WireAction::Touch(()), expiry),
-            Action::Redis(program) => (WireAction::Redis(program.into()), Expiry::Keep),
+            Action::Redis(program) => match write_id {
+                Some(id) => (WireAction::RedisWithId(WireProgramWithId::new(program, id)), Expiry::Keep),
+                None => (WireAction::Redis(program.into()), Expiry::Keep),
+            },
             Action::Step(step) => (WireAction::Step((*step).into()), Expiry::Keep),
         };
         Self {
@@ -277,6 +312,7 @@ impl WireOperation {
             WireExpiry::AtMs(ms) => Expiry::At(Wall(ms)),
         });
         Some(Operation {
+            write_id: if let Some(WireAction::RedisWithId(write)) = &self.action { Some(write.id()) } else { None },
             action: match self.action? {
                 WireAction::Read(()) => Action::Read,
                 WireAction::Put(entry) => Action::Put(entry.into(), expiry),
@@ -284,6 +320,7 @@ impl WireOperation {
                 WireAction::Increment(amount) => Action::Increment(amount, expiry),
                 WireAction::Touch(()) => Action::Touch(expiry),
                 WireAction::Redis(program) => Action::Redis(program.into()),
+                WireAction::RedisWithId(write) => Action::Redis(write.program.into()),
                 WireAction::Step(step) => step.parse()?.into(),
             },
             condition: self.condition.map(|condition| match condition {

@@ -8,7 +8,7 @@ use super::Proposer;
 use super::bundles::phase_of;
 use super::messages::{ForwardedOperation, OperationReply};
 use super::{AtomicPlan, AtomicResult};
-use crate::datatypes::atomic::Step;
+use crate::datatypes::atomic::{Rejection, Step};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::coordinator::clock_retry;
 use crate::dynamo::coordinator::forward::{counts_from_wire, error_of, explain_of, malformed_reply_error};
@@ -48,6 +48,14 @@ impl Proposer {
                 self.inner.contended.insert(&located.place.stored, self.inner.env.clock.now());
             }
             let error = match result {
+                // This was the only attempt, so nothing is in doubt, and the listener can send a new write.
+                Ok(AtomicResult { applied, .. })
+                    if applied.output == Err(Rejection::RetryTooOld)
+                        && plan.operation.write_id.is_some()
+                        && plan.operation.first_attempt.is_none() =>
+                {
+                    break Error::not_serving("a node of the previous release has just written the key; retry");
+                }
                 Ok(result) => {
                     let first_attempt = plan.operation.first_attempt;
                     return Ok(AtomicResult { uncertain: uncertain.map(Box::new), first_attempt, ..result });
@@ -114,7 +122,9 @@ impl Proposer {
             }
             self.check_not_stale(plan)?;
             // These can be tried elsewhere at any time, so a proposer gets half of the timeout, while it answers.
-            let can_move = plan.operation.is_read() || plan.operation.step().is_some_and(Step::is_repeatable);
+            let can_move = plan.operation.is_read()
+                || plan.operation.write_id.is_some()
+                || plan.operation.step().is_some_and(Step::is_repeatable);
             let has_next = can_move && index + 1 < proposers.len();
             let deadline = if has_next { now + time_left(deadline, now) / 2 } else { deadline };
             let result = if proposer == self.inner.me {
@@ -158,7 +168,9 @@ impl Proposer {
     /// Records that an attempt which began `age` ago may have applied the operation (I-RETRY).
     fn mark_as_retry(&self, plan: &mut Cow<'_, AtomicPlan>, age: Duration) {
         let env = &self.inner.env;
-        if plan.operation.idempotency.is_some() && !env.buggify.injects(Bug::IgnoreRetryAge) {
+        if let Some(id) = plan.operation.write_id {
+            plan.to_mut().operation.first_attempt = Some(id.began);
+        } else if plan.operation.idempotency.is_some() && !env.buggify.injects(Bug::IgnoreRetryAge) {
             let first = FirstAttempt::of_age(
                 age,
                 self.inner.peers.clock().now().estimate(),
@@ -220,7 +232,7 @@ impl Proposer {
             explain: plan.explain,
             min_ballot: min_ballot.0,
             needs_proposal: self.coordinator().is_synced_owner(located),
-            abandoned_at_ms: plan.operation.idempotency.map(|_| (self.inner.peers.clock().now().estimate() + budget).0),
+            abandoned_at_ms: plan.operation.has_id().then(|| (self.inner.peers.clock().now().estimate() + budget).0),
         };
         let call = match phase_of(plan) {
             Some(phase) => self.inner.steps.send(proposer, phase, message, budget),
@@ -311,7 +323,7 @@ fn unanswered_error(located: &ObjectRoute, proposer: StoreId, cause: &CallError)
 /// Returns whether the operation may be sent again although it may have been applied.
 fn is_repeatable(plan: &AtomicPlan) -> bool {
     let operation = &plan.operation;
-    operation.is_read() || operation.idempotency.is_some() || operation.step().is_some_and(Step::is_repeatable)
+    operation.is_read() || operation.has_id() || operation.step().is_some_and(Step::is_repeatable)
 }
 
 fn as_read_error(error: Error) -> Error {

@@ -177,7 +177,7 @@ impl Cache {
             operation.apply_with_lock(current, [version, Version::default()], lock, wall, &Pages::default())
         };
         let (applied, delivery) =
-            compute(is_heavy, || self.execute(target, operation, deadline.since(now), apply)).await?;
+            compute(is_heavy, || self.execute(target, operation, &[], deadline.since(now), apply)).await?;
         if let Some(mut delivery) = delivery {
             self.confirm(target, &mut delivery, &required, now + owner_wait(deadline.since(now)), deadline).await?;
         }
@@ -185,10 +185,12 @@ impl Cache {
     }
 
     /// Has `apply` compute the operation's effect on the local entry, and starts delivering the change, if there is one.
+    /// The effect includes that of the operations in `sharing`, none of which is a retry.
     pub(super) fn execute(
         self: &Arc<Self>,
         target: &Target,
         operation: &Operation,
+        sharing: &[&Operation],
         timeout: Duration,
         apply: impl FnOnce(Option<&Entry>, Version, &mut Option<Lock>, Wall) -> Result<(Change, Bytes), Rejection>,
     ) -> Result<(Applied, Option<Delivery>), Error> {
@@ -205,14 +207,17 @@ impl Cache {
         let current = current.filter(|entry| !entry.is_expired(time.earliest()));
         let unchanged = |output| result_of(output, record, current.as_ref());
 
-        let request = operation.idempotency.map(|request| request.id ^ u64::from(request.fingerprint));
+        let request = request_hash(operation);
         match request.and_then(|request| record.requests.iter().position(|known| *known == request)) {
             None if operation.first_attempt.is_some_and(|first| self.may_have_forgotten(first, [record])) => {
                 return Err(Error::retry_too_old());
             }
             None if request.is_some_and(|request| self.table.has_stored(request)) => return Err(Error::retry_too_old()),
             None => {}
-            Some(0) => {
+            Some(_) if matches!(&operation.action, Action::Redis(program) if program.only_overwrites()) => {
+                return Ok((Applied { replayed: true, ..unchanged(Ok(Bytes::from_static(b"+OK\r\n"))) }, None));
+            }
+            Some(0) if operation.write_id.is_none() => {
                 let output = match (&operation.action, &current) {
                     (Action::Increment(..), Some(sum)) => sum.value.clone(),
                     _ => Bytes::new(),
@@ -254,13 +259,20 @@ impl Cache {
         };
         let version = self.contacts.tick().max(record.version.saturating_add(1));
         let earlier = record.requests.iter().copied().filter(|id| *id != NO_REQUEST);
-        let requests = std::iter::once(request.unwrap_or(NO_REQUEST)).chain(earlier).take(MAX_REQUESTS).collect();
+        let others = sharing.iter().filter_map(|other| request_hash(other)).chain(earlier);
+        let requests = std::iter::once(request.unwrap_or(NO_REQUEST)).chain(others).take(MAX_REQUESTS).collect();
         let value = entry.clone().map(|entry| record_for(&target.bucket, entry, wall)).unwrap_or_default();
         let change = CacheRecord { version, written: version, requests, ..value };
         self.table.check_size(target, &change)?;
         let delivery = self.deliver(target, &change, target.bucket.all_owners(target.partition), timeout);
         Ok((result_of(Ok(output), &change, entry.as_ref()), Some(delivery)))
     }
+}
+
+/// Returns the operation's entry in [`CacheRecord::requests`].
+fn request_hash(operation: &Operation) -> Option<u64> {
+    let of_key = operation.idempotency.map(|request| request.id ^ u64::from(request.fingerprint));
+    of_key.or(operation.write_id.map(|id| id.listener ^ id.sequence))
 }
 
 /// Returns whether the record has a collection whose encoding costs more than sharing it.

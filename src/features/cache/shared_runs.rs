@@ -80,7 +80,7 @@ async fn run_batch(cache: &Arc<Cache>, batch: Vec<Waiting>) {
     let operations: Vec<_> = batch.iter().map(|waiting| &waiting.operation).collect();
     let mut outputs = None;
     let execute = || {
-        cache.execute(target, operations[0], deadline.since(now), |current, _, lock, wall| {
+        cache.execute(target, operations[0], &operations[1..], deadline.since(now), |current, _, lock, wall| {
             let ran = lock.is_none().then(|| Operation::apply_together(&operations, current, wall, &Pages::default()));
             let (change, all) = ran.flatten().ok_or(Rejection::Locked)?;
             outputs = Some(all);

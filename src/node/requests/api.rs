@@ -26,6 +26,8 @@ use crate::node::buckets::locks;
 use crate::platform::env::BoxFuture;
 use crate::platform::request::RequestContext;
 use crate::protocol::causality::clock_verdict::ClusterTime;
+use crate::protocol::ring::Release;
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Bucket, ObjectId, Trace};
 
 #[deny(clippy::missing_trait_methods)]
@@ -172,6 +174,15 @@ impl AtomicKv for Node {
 
     fn cluster_time(&self) -> ClusterTime {
         self.services().state.peers.clock().now()
+    }
+
+    fn accepts_write_ids(&self) -> bool {
+        self.services().state.gossiper.member_before(Release::WRITE_IDS).is_none()
+    }
+
+    fn first_attempt_now(&self) -> FirstAttempt {
+        let state = &self.services().state;
+        FirstAttempt::of_age(Duration::ZERO, state.estimated_time(), state.config.cluster.max_clock_drift)
     }
 
     fn has_transactions(&self, bucket: &Bucket) -> bool {

@@ -17,6 +17,8 @@ impl Release {
     pub(crate) const INDEX_VERSION_2: Self = Self(0, 7);
     /// The first release that encrypts peer connections without TLS.
     pub(crate) const ENCRYPTION: Self = Self(0, 9);
+    /// The first release that applies a Redis write with an ID.
+    pub(crate) const WRITE_IDS: Self = Self(0, 9);
 
     /// Returns the release of this build.
     pub(crate) fn current() -> Self {

@@ -76,7 +76,7 @@ pub(crate) enum Rejection {
     /// A transaction has locked the key.
     Locked,
     /// The key may have forgotten an earlier attempt. It is never stored, and is sent only in reply to a request that has
-    /// the time of that attempt.
+    /// the time of that attempt or a write ID.
     RetryTooOld,
 }
 

@@ -366,19 +366,17 @@ impl Database<'_> {
     }
 
     async fn write(&self, key: &Bytes, program: &Program) -> Result<Bytes, Failure> {
-        let node = &self.server.node;
         let default_ttl = self.default_ttl();
         let max_value = self.limits.max_value as u64;
         let run = |room: usize| async move {
             let id = self.id(key)?;
             let mut retries = 0;
             loop {
-                let apply = |_| {
+                let operation = || {
                     let action = Action::Redis(Program { room: Some(room as u64), ..program.clone() });
-                    let operation = Operation { max_value, default_ttl, ..Operation::new(action) };
-                    node.apply(id.clone(), operation, self.write_timeout()).map_err(Failure::of_write)
+                    Operation { max_value, default_ttl, ..Operation::new(action) }
                 };
-                let applied = self.retry(apply).await?;
+                let applied = self.retry(|_| self.apply_once(&id, operation).map_err(Failure::of_write)).await?;
                 if applied.backlog == 0
                     || !self
                         .flush_backlogs(vec![(id.clone(), applied.backlog)], program, &applied.output, retries)
@@ -559,7 +557,7 @@ impl Database<'_> {
         };
         let options =
             WriteOptions { context: before.as_ref().map(|read| read.context.clone()), ..self.write_options() };
-        self.server.node.submit(request.with_options(options)).await.map_err(Failure::of_write)?;
+        self.submit_once(request.with_options(options)).await.map_err(Failure::of_write)?;
         Ok(before.map_or(Reply::Encoded(output), |read| Reply::flag(newest_entry(&read).is_some())))
     }
 }

@@ -101,7 +101,7 @@ impl Database<'_> {
     }
 
     async fn submit(&self, request: WriteRequest) -> Result<WriteAnswer, Failure> {
-        self.server.node.submit(request).await.map_err(|error| match error.reason() {
+        self.submit_once(request).await.map_err(|error| match error.reason() {
             _ if error.outcome != Outcome::NotApplied => Failure::of_write(error),
             Some(ErrorReason::NotAnInteger) => CommandError::HashNotAnInteger.into(),
             Some(ErrorReason::Overflow) => CommandError::Overflow.into(),

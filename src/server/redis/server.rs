@@ -15,6 +15,7 @@ use super::pubsub::CHANNELS;
 use super::scan::Cursors;
 use super::scripts::ScriptCache;
 use super::tracker::Tracker;
+use super::write_ids::WriteIds;
 use super::{RedisOptions, connection, redelivery};
 use crate::datatypes::redis::Reply;
 use crate::kv::admin::NodeView;
@@ -76,6 +77,7 @@ pub(crate) struct Server {
     /// Time for which a command waits for the cluster.
     pub(super) timeout: Duration,
     pub(super) error_replies: bool,
+    pub(super) write_ids: Arc<WriteIds>,
     pub(super) combiner: Combiner,
     pub(super) scripts: ScriptCache,
     pub(super) cursors: Cursors,
@@ -114,6 +116,7 @@ impl Server {
             redeliver_pops: options.redeliver_pops,
             timeout: options.timeout,
             error_replies: options.error_replies,
+            write_ids: Arc::new(WriteIds::new(env.entropy.u64())),
             combiner: Combiner::default(),
             scripts: ScriptCache::default(),
             cursors: Cursors::default(),

@@ -15,6 +15,8 @@ mod faults;
 mod limits;
 mod mergeable;
 mod pubsub;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod repeats;
 mod sizes;
 mod tools;
 mod tracking;

@@ -6,6 +6,7 @@
 mod outages;
 mod pubsub;
 mod redelivery;
+mod repeats;
 mod waiters;
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Commands wait through a pause or a short loss of quorum, and each takes effect once.
+//! Commands wait through the fault of another node or a short loss of quorum, and each takes effect once.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -60,8 +60,7 @@ async fn increments(world: &World, fault: Fault) -> Result<(), String> {
         };
         lost += increment_during(world, "quorum", lose_quorum).await?;
     }
-    // A request that is lost with a node or a link has an unknown outcome.
-    if lost > 0 && matches!(fault, Fault::None | Fault::Pause | Fault::SlowLinks) {
+    if lost > 0 {
         return Err(format!("{lost} connections were closed"));
     }
     Ok(())
