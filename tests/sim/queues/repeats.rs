@@ -69,7 +69,7 @@ fn check(settings: &Value, lost: Lost, [before, during, after]: [Step<'_>; 3]) {
             run(after).await;
             cluster.start(victim).await.unwrap();
         }
-        assert!(interrupted > 0, "no write waited for a victim");
+        assert!(interrupted > 0, "{settings}, {lost:?}: no write waited for a victim");
         cluster.end();
     });
 }
@@ -89,13 +89,14 @@ fn pop_returns_its_element_and_takes_no_other() {
 fn writes_without_a_proposer_apply_once() {
     for lost in [Lost::Request, Lost::Reply] {
         check(&json!({"mode": "counter"}), lost, [("INCR @", "1"), ("INCR @", "2"), ("GET @", "2")]);
-        check(&json!({"mode": "set"}), lost, [("SADD @ a b", "2"), ("SREM @ a", "1"), ("SMEMBERS @", "[b]")]);
+        // A write that reads first would find the victim silent, and avoid it.
+        check(&json!({"mode": "map"}), lost, [("HSET @ a 1", "1"), ("HINCRBY @ a 1", "2"), ("HGET @ a", "2")]);
         check(&json!({"mode": "lww"}), lost, [("SET @ a", "OK"), ("SET @ b", "OK"), ("GET @", "b")]);
     }
 }
 
 #[test]
-fn cache_repeats_the_writes_whose_reply_it_needs_no_memory_for() {
+fn cache_applies_a_lost_request_and_recognises_a_set() {
     let cache = json!({"role": "cache"});
     check(&cache, Lost::Request, [("INCR @", "1"), ("INCR @", "2"), ("INCRBY @ 0", "2")]);
     check(&cache, Lost::Reply, [("SET @ a", "OK"), ("SET @ b", "OK"), ("GETSET @ c", "b")]);
