@@ -81,6 +81,32 @@ class Handle:
 
 
 @dataclass(frozen=True)
+class Request:
+    """A client's request, as a proxy has received it."""
+
+    nodes: Nodes
+    method: str
+    path: str
+    headers: httpx.Headers
+    body: bytes
+
+    @property
+    def writes(self) -> bool:
+        if self.method == "POST":
+            return any(operation["op"] != "get" for operation in json.loads(self.body)["ops"])
+        return self.method != "GET"
+
+    def send(self, node: str | None = None, parameters: str = "") -> httpx.Response:
+        """Passes the request on, by default to the near node."""
+        url = (node or self.nodes.near) + self.path + parameters
+        return self.nodes.http.request(self.method, url, headers=self.headers, content=self.body)
+
+
+Respond = Callable[[Request], httpx.Response | None]
+"""A proxy's handler. With `None`, the proxy closes the connection."""
+
+
+@dataclass(frozen=True)
 class Case:
     """One run of a scenario through one client, on a key of its own. Its methods bypass the client."""
 
@@ -123,48 +149,45 @@ class Case:
 
     def before_first_put(self, action: Callable[[], int | None]) -> AbstractContextManager[Handle]:
         """Yields a handle through a proxy, which fails the first PUT with the status that `action` returns, if any."""
-        actions = [action]
+        return self.on_first_write(lambda put: httpx.Response(status) if (status := action()) else put.send())
 
-        def put(send: Callable[[str], httpx.Response]) -> httpx.Response:
-            status = actions.pop()() if actions else None
-            return httpx.Response(status) if status else send("")
-
-        return self._proxy(put)
+    def on_first_write(self, respond: Respond) -> AbstractContextManager[Handle]:
+        """Yields a handle through a proxy, which passes all other requests to the near node."""
+        first = [respond]
+        return self.proxy(lambda request: first.pop()(request) if first and request.writes else request.send())
 
     def recording_reads(self, reads: list[bool]) -> AbstractContextManager[Handle]:
         """Yields a handle through a proxy, which records for each PUT whether its node first read another replica."""
 
-        def put(send: Callable[[str], httpx.Response]) -> httpx.Response:
-            response = send("&explain=1")
+        def respond(request: Request) -> httpx.Response:
+            response = request.send(parameters="&explain=1" if request.writes else "")
             if explain := response.headers.get("quorate-explain"):
                 steps = json.loads(base64.urlsafe_b64decode(explain + "==")).get("steps", [])
                 reads.append(any(step["step"] == "read" for step in steps))
             return response
 
-        return self._proxy(put)
+        return self.proxy(respond)
 
     @contextmanager
-    def _proxy(self, put: Callable[[Callable[[str], httpx.Response]], httpx.Response]) -> Iterator[Handle]:
-        """Forwards to the near node. `put` handles each PUT, and can send it with further parameters."""
+    def proxy(self, respond: Respond) -> Iterator[Handle]:
+        """Yields a handle through a proxy that adds no header of its own."""
         nodes = self.nodes
 
         class Proxy(BaseHTTPRequestHandler):
             def serve(self) -> None:
                 body = self.rfile.read(int(self.headers.get("content-length", 0)))
                 headers = [(name.encode(), value.encode("latin-1")) for name, value in self.headers.items()]
+                response = respond(Request(nodes, self.command, self.path, httpx.Headers(headers), body))
+                if response is None:
+                    return
 
-                def send(parameters: str) -> httpx.Response:
-                    url = nodes.near + self.path + parameters
-                    return nodes.http.request(self.command, url, headers=headers, content=body)
-
-                response = put(send) if self.command == "PUT" else send("")
                 self.send_response_only(response.status_code)
                 for name, value in [*response.headers.raw, (b"connection", b"close")]:
                     self.send_header(name.decode(), value.decode("latin-1"))
                 self.end_headers()
                 self.wfile.write(response.content)
 
-            do_GET = do_PUT = serve  # noqa: N815
+            do_GET = do_PUT = do_PATCH = do_POST = do_DELETE = serve  # noqa: N815
 
         with ThreadingHTTPServer(("127.0.0.1", 0), Proxy) as server:
             threading.Thread(target=server.serve_forever, args=[0.05], daemon=True).start()

@@ -49,6 +49,8 @@ def run(op: str, endpoint: str, bucket: str, key: str, argument: Any, handle: An
             [result] = items.batch([Put(key, [argument], **options) if op == "batch_put" else Delete(key, **options)])
             if isinstance(result, RequestError):
                 raise result
+        case "transact":
+            items.transact([Put(key, [argument])], **options)
         case "touch":
             return items.touch(key, **options)
         case "increment":

@@ -62,7 +62,8 @@ fn with_option(bucket: BucketHandle, (name, value): (&String, &Value)) -> Bucket
     match name.as_str() {
         "r" => bucket.read_level(level()),
         "w" => bucket.write_level(level()),
-        // The operation `touch` applies it.
+        // The operations `put` and `touch` apply these.
+        "if_absent" => bucket,
         "ttl" if value == "never" => bucket,
         "keep_ttl" => bucket.keep_ttl(),
         "one_round_trip" => bucket.one_round_trip(),
@@ -96,9 +97,17 @@ impl Driver {
                 let entry = bucket.entry(key).await?;
                 json!({"values": entry.values, "has_concurrent_delete": entry.has_concurrent_delete})
             }
+            "put" if call.options.contains_key("if_absent") => {
+                json!(bucket.put_if_absent(key, &[item()].into()).await?.to_string())
+            }
             "put" => json!(bucket.put(key, &[item()].into()).await?),
             "delete" => json!(bucket.delete(key).await?),
-            "batch_put" => json!(bucket.put_many([(key, &Items::from([item()]))]).await.remove(0)?),
+            "batch_put" => {
+                // A single entry would not be sent as a batch.
+                let (items, other) = (Items::from([item()]), format!("{key}+"));
+                json!(bucket.put_many([(key, &items), (other.as_str(), &items)]).await.remove(0)?)
+            }
+            "transact" => json!(bucket.transaction(|tx| async move { tx.put(key, &[item()].into()) }).await?),
             "touch" if call.options.get("ttl").is_some_and(|ttl| ttl == "never") => json!(bucket.persist(key).await?),
             "touch" => json!(bucket.touch(key).await?),
             "increment" => json!(bucket.increment(key, 1).await?),

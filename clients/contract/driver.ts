@@ -59,6 +59,8 @@ async function run({ op, key, argument, ...call }: Call): Promise<unknown> {
       if (result instanceof RequestError) throw result;
       return;
     }
+    case 'transact':
+      return void (await bucket.transact([{ op: 'put', key, value: [item] }], options));
     case 'touch':
       return bucket.touch(key, options);
     case 'increment':

@@ -31,8 +31,12 @@ class Call:
     """The options of the call itself."""
 
 
+ErrorKind = Literal["not_applied", "unknown", "other"]
+_EXIT_CODES: dict[int, ErrorKind] = {4: "not_applied", 6: "unknown", 7: "not_applied"}
+
+
 class CallError(Exception):
-    def __init__(self, kind: Literal["not_applied", "unknown", "other"], message: str) -> None:
+    def __init__(self, kind: ErrorKind, message: str) -> None:
         super().__init__(kind, message)
         self.kind = kind
 
@@ -90,7 +94,7 @@ def run_command(binary: str, endpoint: str, *words: str, accepted: tuple[int, ..
     done = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=DEADLINE)
     if done.returncode not in (0, *accepted):
         message = f"{' '.join(words)}: exit code {done.returncode}: {done.stderr}"
-        raise CallError("not_applied" if done.returncode == 4 else "other", message)
+        raise CallError(_EXIT_CODES.get(done.returncode, "other"), message)
     return done.stdout
 
 

@@ -5,7 +5,8 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
-from cases import CLIENTS, LIBRARIES, Case, equal, fails, scenario
+import httpx
+from cases import CLIENTS, LIBRARIES, Case, Handle, Request, equal, fails, scenario
 from nodes import FAR, NEAR, quorums, until
 
 WITH_CALL_OPTIONS = ("python", "typescript")
@@ -306,6 +307,106 @@ def a_write_under_last_write_wins_looks_for_another_attempt_by_default(case: Cas
     with case.recording_reads(reads) as proxied:
         proxied.put("a")
     equal(reads, [True])
+
+
+# Outcomes
+
+
+def wait_until_far_refuses(case: Case) -> None:
+    url = f"{case.nodes.far}/v1/kv/{case.bucket}/probe"
+    until(lambda: case.nodes.http.get(url).json().get("code") == "quorum_unavailable")
+
+
+@scenario("outcomes", bucket={"mode": "lww"}, cut=True, basic=True, op="put", stored=[["a"]])
+@scenario("outcomes", bucket=LINEARIZABLE, cut=True, op="increment", stored=[1])
+@scenario("outcomes", LIBRARIES, bucket={"mode": "lww"}, cut=True, op="batch_put", stored=[["a"]])
+def a_refusal_is_final_only_without_a_proxy(case: Case, op: str, stored: list[Any]) -> None:
+    has_age: list[bool] = []
+
+    def lose_reply_and_repeat(request: Request) -> httpx.Response:
+        response = request.send()
+        if not request.writes:
+            return response
+        has_age.append("quorate-retry-age" in request.headers)
+        return request.send(case.nodes.far)
+
+    def write(handle: Handle) -> None:
+        # A command has no handle, and an operation of a batch has no timeout.
+        getattr(handle.with_options(timeout=8), op)("a", **({"timeout": 8} if case.client == "cli" else {}))
+
+    wait_until_far_refuses(case)
+    with fails("not_applied"):
+        write(case.far)
+
+    with case.proxy(lose_reply_and_repeat) as proxied, fails("unknown"):
+        write(proxied)
+    equal(case.values("quorum"), stored)
+    # A busy key would refuse a retry for its age.
+    assert len(has_age) > 1, "the write was not retried"
+    equal(any(has_age), False)
+
+
+@scenario("outcomes", LIBRARIES, bucket=LINEARIZABLE)
+def the_refusal_of_a_transaction_is_not_final_behind_a_proxy(case: Case) -> None:
+    def lose_reply_and_repeat(request: Request) -> httpx.Response:
+        response = request.send()
+        if not request.writes:
+            return response
+        # A node does not serve a request that names another member.
+        headers = httpx.Headers({**request.headers, "quorate-member": "0" * 32})
+        return replace(request, headers=headers).send()
+
+    with case.proxy(lose_reply_and_repeat) as proxied, fails("unknown"):
+        proxied.with_options(timeout=8).transact("a")
+    until(lambda: case.values() == [["a"]])
+
+
+@scenario("outcomes", bucket=LINEARIZABLE, cut=True)
+def a_failed_condition_is_final_after_a_refusal_behind_a_proxy(case: Case) -> None:
+    case.near.put("a")
+    wait_until_far_refuses(case)
+    with case.on_first_write(lambda request: request.send(case.nodes.far)) as proxied, fails("not_applied"):
+        proxied.put("b", if_absent=True)
+
+
+@scenario("outcomes", LIBRARIES, bucket={"mode": "lww"}, status=429, code="rate_limited")
+@scenario("outcomes", LIBRARIES, bucket={"mode": "lww"}, status=503, code="not_serving")
+def a_batch_applies_once_if_a_proxys_repeat_is_refused(case: Case, status: int, code: str) -> None:
+    def refuse_repeat(request: Request) -> httpx.Response:
+        results = request.send().json()["results"]
+        case.seed("b")
+        refusal = {"status": status, "outcome": "not_applied"}
+        error = refusal | {"type": "", "title": "", "code": code, "detail": "", "retry_after_ms": 1}
+        return httpx.Response(200, json={"results": [refusal | {"error": error} for _ in results]})
+
+    with case.on_first_write(refuse_repeat) as proxied:
+        proxied.batch_put("a")
+    equal(case.values(), [["b"]])
+
+
+@scenario("outcomes", bucket=LINEARIZABLE, basic=True, op="put", arrives=False, kind="not_applied")
+@scenario("outcomes", bucket=LINEARIZABLE, op="put", arrives=True, kind="not_applied")
+@scenario("outcomes", WITH_CALL_OPTIONS, bucket=LINEARIZABLE, op="batch_put", arrives=False, kind="not_applied")
+@scenario("outcomes", bucket={"role": "cache", "ttl": "1h"}, op="put", arrives=False, kind="unknown")
+def a_failed_condition_resolves_a_lost_attempt_where_the_key_records_it(
+    case: Case, op: str, arrives: bool, kind: str
+) -> None:
+    lost: list[Request] = []
+
+    def lose(request: Request) -> None:
+        lost.append(request)
+        if arrives:
+            request.send()
+
+    case.near.put("a")
+    with case.on_first_write(lose) as proxied, fails(kind):
+        getattr(proxied, op)("b", if_absent=True)
+
+    if kind == "not_applied":
+        # The answer stays true if the first attempt arrives once its condition holds.
+        case.near.delete()
+        lost[0].send()
+        equal(case.values(), [])
 
 
 # A function without a result. In Rust it does not compile.

@@ -2,13 +2,18 @@
 
 use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::header::AUTHORIZATION;
+use http::header::{ACCEPT, AUTHORIZATION};
 use http::{HeaderMap, HeaderValue, StatusCode};
+use http_body_util::{BodyExt, Full};
+use percent_encoding::percent_decode_str;
 use reqwest::{Method, Url};
 
 use super::inherit::Inherit;
 use super::retry::Failure;
+use super::transport::Transport;
 use super::{is_url_safe, proxy};
 use crate::kv::admin::MEMBER_HEADER;
 use crate::kv::wire::{self, Envelope, ProblemDocument};
@@ -68,6 +73,10 @@ pub(super) struct SuccessResponse {
     pub(super) is_created: bool,
     /// Whether another attempt of the same call may have been applied, or may still be.
     pub(super) other_attempt_may_apply: bool,
+    /// Whether a proxy may have sent another copy of an attempt that was refused.
+    pub(super) follows_unproven_refusal: bool,
+    /// Whether the response to a batch shows that no proxy has repeated the request.
+    pub(super) is_sent_once: bool,
 }
 
 impl Request {
@@ -92,6 +101,11 @@ impl Request {
             request.to_mut().header(wire::RETRY_AGE, age.as_micros().div_ceil(1000).to_string());
         }
         request
+    }
+
+    /// Returns whether this may be a write to the client API. Admin requests name their node, so no balancer moves them.
+    fn may_write(&self) -> bool {
+        !self.method.is_safe() && self.path.starts_with("/v1/")
     }
 
     /// Adds a `traceparent` header if `trace` is set.
@@ -223,13 +237,12 @@ pub(super) fn write_request(
     Ok(request)
 }
 
-/// Sends a request once. `time` is passed to the node as the `timeout` parameter.
-pub(super) async fn send(
-    http: &reqwest::Client,
+/// Builds the HTTP request of one attempt.
+fn encode(
     Destination { url: endpoint, authorization, member }: Destination<'_>,
     request: &Request,
     time: Option<Duration>,
-) -> Result<SuccessResponse, Failure> {
+) -> Result<http::Request<Full<Bytes>>, http::Error> {
     let mut url = endpoint.clone();
     url.set_path(&format!("{}{}", endpoint.path().trim_end_matches('/'), request.path));
     {
@@ -245,62 +258,88 @@ pub(super) async fn send(
         Some(query) if query.contains('+') => url.set_query(Some(&query.replace('+', "%20"))),
         _ => {}
     }
-    let mut builder = http.request(request.method.clone(), url);
+
+    let mut builder = http::Request::builder().method(request.method.clone()).uri(url.as_str());
+    // A proxy may demand the credentials in the endpoint.
+    if !url.username().is_empty() || url.password().is_some() {
+        let credentials = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+        let credentials: Vec<u8> = percent_decode_str(&credentials).collect();
+        builder = builder.header(AUTHORIZATION, format!("Basic {}", STANDARD.encode(credentials)));
+    }
     for (name, value) in &request.headers {
         builder = builder.header(name.as_str(), value.as_slice());
-    }
-    if let Some(body) = &request.body {
-        builder = builder.body(body.clone());
     }
     if let Some(member) = member {
         builder = builder.header(MEMBER_HEADER, member);
     }
-    let mut built = builder
-        .build()
-        .map_err(|error| Failure::Rejected(Error::bad_parameter(format!("cannot build the HTTP request: {error}"))))?;
+
+    let mut built = builder.body(Full::new(request.body.clone().unwrap_or_default()))?;
+    built.headers_mut().entry(ACCEPT).or_insert(const { HeaderValue::from_static("*/*") });
     if let Some(token) = authorization {
         built.headers_mut().entry(AUTHORIZATION).or_insert_with(|| token.clone());
     }
-    let mut response = http.execute(built).await.map_err(|error| {
+    Ok(built)
+}
+
+/// Sends a request once. `time` is passed to the node as the `timeout` parameter.
+pub(super) async fn send(
+    http: &Transport,
+    destination: Destination<'_>,
+    request: &Request,
+    time: Option<Duration>,
+) -> Result<SuccessResponse, Failure> {
+    let endpoint = destination.url;
+    let built = encode(destination, request, time)
+        .map_err(|error| Failure::Rejected(Error::bad_parameter(format!("cannot build the HTTP request: {error}"))))?;
+    let response = http.request(built).await.map_err(|error| {
         let not_sent = error.is_connect();
         #[cfg(feature = "tls")]
         if not_sent && let Some(cause) = TlsError::find(&error) {
             let error = Error::refused(ErrorCode::Unreachable, format!("{endpoint}: {HANDSHAKE_FAILED}: {cause}"));
             return Failure::NotSent(error.with_reason(ErrorReason::TlsHandshakeFailed));
         }
-        let text = format!("{endpoint}: {}", error_chain(&error.without_url()));
+        let text = format!("{endpoint}: {}", error_chain(&error));
         if not_sent {
             Failure::NotSent(Error::refused(ErrorCode::Unreachable, text))
         } else {
             Failure::NoResponse(text)
         }
     })?;
-    let status = response.status();
-    let headers = std::mem::take(response.headers_mut());
+
+    let (http::response::Parts { status, headers, .. }, mut incoming) = response.into_parts();
     let mut body = Vec::new();
-    while let Some(chunk) =
-        response.chunk().await.map_err(|error| Failure::NoResponse(format!("{endpoint}: {}", error_chain(&error))))?
-    {
+    while let Some(frame) = incoming.frame().await {
+        let frame = frame.map_err(|error| Failure::NoResponse(format!("{endpoint}: {}", error_chain(&error))))?;
+        let chunk = frame.into_data().unwrap_or_default();
         if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
             return Err(Failure::Rejected(malformed_response("the response exceeds the client's size limit")));
         }
         body.extend_from_slice(&chunk);
     }
+
+    let is_sent_once = proxy::is_sent_once(endpoint, &headers);
     let is_not_modified = status == StatusCode::NOT_MODIFIED && request.query.iter().any(|(name, _)| *name == "wait");
     if status.is_success() || is_not_modified {
-        let is_created = status == StatusCode::CREATED;
-        Ok(SuccessResponse { headers, body: body.into(), is_not_modified, is_created, other_attempt_may_apply: false })
-    } else {
-        let mut error = decode_error(status, &body);
-        let has_key = request.headers.iter().any(|(name, _)| name == wire::IDEMPOTENCY_KEY);
-        if error.outcome == Outcome::NotApplied && proxy::may_hide_write(&request.method, has_key, status, &headers) {
-            error.outcome = Outcome::Unknown;
-        }
-        Err(Failure::Rejected(error))
+        return Ok(SuccessResponse {
+            headers,
+            body: body.into(),
+            is_not_modified,
+            is_created: status == StatusCode::CREATED,
+            other_attempt_may_apply: false,
+            follows_unproven_refusal: false,
+            is_sent_once,
+        });
     }
+
+    let mut error = decode_error(status, &body);
+    let has_key = request.headers.iter().any(|(name, _)| name == wire::IDEMPOTENCY_KEY);
+    if request.may_write() && !is_sent_once && proxy::may_hide_write(status.as_u16(), error.code, has_key) {
+        proxy::doubt(&mut error);
+    }
+    Err(Failure::Rejected(error))
 }
 
-/// Formats an error with its sources, which reqwest's `Display` omits.
+/// Formats an error with its sources, which hyper's `Display` omits.
 fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

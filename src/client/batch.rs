@@ -9,8 +9,8 @@ use reqwest::Method;
 
 use super::attempt::Request;
 use super::failover::RATE_BACKOFF;
-use super::proxy::MAX_PROXIED_BODY;
-use super::retry::is_rate_limited;
+use super::proxy::{self, MAX_PROXIED_BODY};
+use super::retry::{include_earlier_attempts, is_rate_limited, is_worth_retrying};
 use super::target::Route;
 use super::{Client, decode_json};
 use crate::kv::batch::{BatchItem, BatchKv, BatchResult, Operation, check_count, run_in_order};
@@ -33,10 +33,14 @@ struct Part {
     safe: bool,
 }
 
-/// Returns the delay that a `max_rate` demands, if it has refused the operation.
-fn rate_delay(result: &BatchResult) -> Option<Duration> {
+/// Returns the least delay before an operation is sent again, or `None` if its result stands. `has_attempts` is whether
+/// `max_attempts` allows another, which a refusal by a `max_rate` does not need.
+fn resend_delay(result: &BatchResult, has_attempts: bool) -> Option<Duration> {
     let error = result.error()?;
-    is_rate_limited(error).then(|| error.retry_after.unwrap_or_default())
+    // The caller cannot safely repeat such a write, because it does not know its idempotency key.
+    let is_unproven = error.was_refused() && error.outcome == Outcome::Unknown;
+    let is_resent = is_rate_limited(error) || is_unproven && has_attempts && is_worth_retrying(error);
+    is_resent.then(|| error.retry_after.unwrap_or_default())
 }
 
 impl Client {
@@ -44,7 +48,8 @@ impl Client {
     /// [`kv::batch::batch`](crate::kv::batch::batch). Results are in request order. The batch is not atomic.
     ///
     /// By default every write gets an idempotency key, so a part can be retried on another node. An operation that a
-    /// `max_rate` refuses is sent again within its timeout. Other failed ones are not; check each error's outcome.
+    /// `max_rate` refuses is sent again within its timeout, as is a write that a node cannot serve behind a proxy. Other
+    /// failed ones are not; check each error's outcome.
     /// The longest timeout of any operation applies to all.
     ///
     /// # Errors
@@ -55,18 +60,20 @@ impl Client {
     }
 
     /// Sends operations that may all run concurrently. They can have fixed expiry times, conditions and patches.
-    pub(crate) async fn send_items(&self, operations: Vec<BatchItem>) -> Result<Vec<BatchResult>, Error> {
+    pub(crate) async fn send_items(&self, mut operations: Vec<BatchItem>) -> Result<Vec<BatchResult>, Error> {
         check_count(operations.len())?;
         let env = &self.inner.env;
         let began = env.clock.now();
-        let mut results = self.send_once(operations.clone()).await?;
+        let has_own_keys = self.add_idempotency_keys(&mut operations);
+        let mut results = self.send_once(operations.clone(), has_own_keys).await?;
         for round in 0.. {
-            let Some(delay) = results.iter().filter_map(rate_delay).max() else { break };
+            let delay_of = |result: &BatchResult| resend_delay(result, round + 1 < self.inner.config.max_attempts);
+            let Some(delay) = results.iter().filter_map(delay_of).max() else { break };
             let delay = delay + env.backoff(RATE_BACKOFF, round);
             let spent = env.clock.now().since(began) + delay;
 
             let is_repeated =
-                |at: &usize| rate_delay(&results[*at]).is_some() && operations[*at].timeout() > spent + MIN_TIME_LEFT;
+                |at: &usize| delay_of(&results[*at]).is_some() && operations[*at].timeout() > spent + MIN_TIME_LEFT;
             let repeated: Vec<_> = (0..results.len()).filter(is_repeated).collect();
             if repeated.is_empty() || self.inner.config.max_attempts <= 1 {
                 break;
@@ -74,18 +81,37 @@ impl Client {
 
             env.clock.sleep(delay).await;
             let items = repeated.iter().map(|at| operations[*at].clone().delayed_by(spent)).collect();
-            let again = self.send_once(items).await.unwrap_or_else(|error| {
+            let again = self.send_once(items, has_own_keys).await.unwrap_or_else(|error| {
                 repeated
                     .iter()
                     .map(|at| BatchResult::failure(matches!(operations[*at], BatchItem::Read(..)), &error))
                     .collect()
             });
-            repeated.into_iter().zip(again).for_each(|(at, result)| results[at] = result);
+            for (at, mut result) in repeated.into_iter().zip(again) {
+                if let (Some(earlier), BatchResult::Wrote(Err(error))) = (results[at].error(), &mut result) {
+                    include_earlier_attempts(error, false, earlier.outcome == Outcome::Unknown);
+                }
+                results[at] = result;
+            }
         }
         Ok(results)
     }
 
-    async fn send_once(&self, operations: Vec<BatchItem>) -> Result<Vec<BatchResult>, Error> {
+    /// Gives each write a key for all its attempts, since a proxy's copy of a refused one may have applied. Returns whether
+    /// the caller has chosen any key.
+    fn add_idempotency_keys(&self, operations: &mut [BatchItem]) -> bool {
+        let mut has_own_keys = false;
+        for item in operations {
+            let BatchItem::Write(WriteRequest { options, .. }) = item else { continue };
+            has_own_keys |= options.idempotency_key.is_some();
+            if options.idempotency_key.is_none() && self.inner.config.idempotent {
+                options.idempotency_key = Some(Bytes::from(format!("{:032x}", self.inner.env.entropy.u128())));
+            }
+        }
+        has_own_keys
+    }
+
+    async fn send_once(&self, operations: Vec<BatchItem>, has_own_keys: bool) -> Result<Vec<BatchResult>, Error> {
         let budget = operations.iter().map(BatchItem::timeout).max().unwrap_or(ReadOptions::default().timeout);
         let mut by_owner = BTreeMap::<_, Vec<_>>::new();
         for (position, item) in operations.into_iter().enumerate() {
@@ -96,11 +122,16 @@ impl Client {
         for items in by_owner.into_values() {
             self.encode_parts(&items, &mut parts)?;
         }
+        if !has_own_keys {
+            parts.iter_mut().for_each(|part| part.request.mark_first_attempt());
+        }
 
         let responses = join_all(parts.iter().map(|part| self.send_part(part, budget))).await;
         if responses.iter().all(Result::is_err) {
             let errors = responses.into_iter().filter_map(Result::err);
-            return errors.max_by_key(|error| error.outcome != Outcome::NotApplied).map_or(Ok(Vec::new()), Err);
+            return errors
+                .max_by_key(|error| (!error.was_refused(), error.outcome != Outcome::NotApplied))
+                .map_or(Ok(Vec::new()), Err);
         }
         let mut results = BTreeMap::new();
         for (part, response) in parts.iter().zip(responses) {
@@ -133,12 +164,11 @@ impl Client {
         let mut ops = Vec::with_capacity(items.len());
         let mut explain = false;
         let mut safe = true;
-        let mut has_own_keys = false;
         let mut trace = None;
         let mut oldest_retry = None;
-        for (position, mut item) in items {
+        for (position, item) in items {
             operations.push((position, matches!(item, BatchItem::Read(..))));
-            match &mut item {
+            match &item {
                 BatchItem::Read(_, options) => {
                     explain |= options.explain;
                     trace = trace.or(options.trace);
@@ -147,10 +177,6 @@ impl Client {
                     oldest_retry = oldest_retry.max(*retry_age);
                     explain |= options.explain;
                     trace = trace.or(options.trace);
-                    has_own_keys |= options.idempotency_key.is_some();
-                    if options.idempotency_key.is_none() && self.inner.config.idempotent {
-                        options.idempotency_key = Some(Bytes::from(format!("{:032x}", self.inner.env.entropy.u128())));
-                    }
                     safe &= options.idempotency_key.is_some();
                 }
             }
@@ -163,9 +189,6 @@ impl Client {
         let mut request = Request::new(Method::POST, ("/v1/batch".to_owned(), Vec::new()));
         request.header("accept", ENVELOPE_TYPE);
         request.retry_age = oldest_retry;
-        if !has_own_keys {
-            request.mark_first_attempt();
-        }
         request.trace(trace);
         if explain {
             request.param("explain", "1");
@@ -185,14 +208,17 @@ impl Client {
             let detail = format!("the server returned {returned} results for {sent} operations");
             return Err(Error::new(ErrorCode::Internal, Outcome::Unknown, detail));
         }
-        let decode = |(result, &(_, read)): (ResultDocument, &(usize, bool))| match result.done(read) {
-            // An earlier attempt may have applied a write that this one rejected.
-            BatchResult::Wrote(Err(error))
-                if response.other_attempt_may_apply && error.outcome == Outcome::NotApplied =>
+        let decode = |(result, &(_, read)): (ResultDocument, &(usize, bool))| {
+            let status = result.status;
+            let mut result = result.done(read);
+            if let BatchResult::Wrote(Err(error)) = &mut result
+                && error.outcome == Outcome::NotApplied
             {
-                BatchResult::Wrote(Err(Error { outcome: Outcome::Unknown, ..error }))
+                let is_unproven = !response.is_sent_once && proxy::may_hide_write(status, error.code, part.safe);
+                let has_unproven_refusal = is_unproven || response.follows_unproven_refusal;
+                include_earlier_attempts(error, response.other_attempt_may_apply, has_unproven_refusal);
             }
-            result => result,
+            result
         };
         Ok(results.into_iter().zip(&part.operations).map(decode).collect())
     }

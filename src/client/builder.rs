@@ -32,7 +32,7 @@ pub struct ClientBuilder {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientBuildError {
-    /// The endpoints are invalid, or the HTTP library could not be started.
+    /// The endpoints are invalid, or the system's CAs could not be loaded.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// The token is empty or is not a single word.
@@ -88,13 +88,13 @@ impl ClientBuilder {
     /// Creates the client without connecting.
     pub fn build(self) -> Result<Client, ClientBuildError> {
         let token = self.token.as_deref().map(authorization).transpose()?;
-        let http = http_builder(&self.config);
         #[cfg(feature = "tls")]
-        let http = match self.ca_file.as_deref().map(crate::platform::security::tls::identity::client_config) {
-            Some(tls) => http.tls_backend_preconfigured(tls.map_err(|error| ClientBuildError::CaFile(error.into()))?),
-            None => http,
-        };
-        Ok(Client::with_http(self.config, Env::real(), http, token)?)
+        let trust = self.ca_file.as_deref().map(crate::platform::security::tls::identity::client_config);
+        #[cfg(feature = "tls")]
+        let trust = trust.transpose().map_err(|error| ClientBuildError::CaFile(error.into()))?;
+        #[cfg(not(feature = "tls"))]
+        let trust = None;
+        Ok(Client::with_credentials(self.config, Env::real(), trust, token)?)
     }
 }
 
@@ -107,22 +107,4 @@ pub(crate) fn authorization(token: &str) -> Result<HeaderValue, ClientBuildError
     let mut value = HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| ClientBuildError::Token)?;
     value.set_sensitive(true);
     Ok(value)
-}
-
-/// Returns a builder that loads the system's CAs only if an endpoint uses HTTPS.
-pub(super) fn http_builder(config: &ClientConfig) -> reqwest::ClientBuilder {
-    let is_https = |url: &String| crate::protocol::types::parse::endpoint(url).starts_with("https:");
-    if config.endpoints.iter().chain(&config.admin_endpoints).any(is_https) {
-        reqwest::Client::builder()
-    } else {
-        plain_http_builder()
-    }
-}
-
-/// Returns a builder that skips loading the system's CAs, which is slow and fails on a machine that has none.
-pub(crate) fn plain_http_builder() -> reqwest::ClientBuilder {
-    cfg_select! {
-        feature = "tls" => reqwest::Client::builder().tls_certs_only([]),
-        _ => reqwest::Client::builder(),
-    }
 }

@@ -1,8 +1,8 @@
 //! Runs the attempts of one call.
 //!
 //! The client fails over between nodes when that is safe: the request was definitely not applied, is a read, or has an
-//! idempotency key. If any attempt has an unknown outcome, so does a failed call (I-HONEST). The call's timeout covers
-//! all attempts and backoff, and the remaining time is sent to the node.
+//! idempotency key. If any attempt has an unknown outcome, so does a failed call (I-HONEST), unless the key has
+//! recorded its rejection. The call's timeout covers all attempts and backoff, and the remaining time is sent to the node.
 //!
 //! After an attempt that may have been applied, a write carries its age, so that it cannot apply twice (I-RETRY).
 //!
@@ -168,6 +168,7 @@ impl Client {
                     let degraded = header(&response, DEGRADED_HEADER).and_then(|text| text.parse().ok());
                     inner.router.observe_degraded(degraded.unwrap_or(0));
                     response.other_attempt_may_apply = retry.is_unknown() || !pending.is_empty();
+                    response.follows_unproven_refusal = retry.has_unproven_refusal();
                     return Ok(response);
                 }
                 Err(failure) => failure,

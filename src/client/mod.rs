@@ -65,6 +65,7 @@ mod retry;
 mod routing;
 mod target;
 mod transaction;
+mod transport;
 mod watch;
 
 use attempt::{Destination, Request, SuccessResponse};
@@ -77,8 +78,6 @@ pub(crate) use retry::{is_rate_limited, is_worth_retrying};
 use routing::Router;
 use target::Route;
 
-/// Time after which an unused connection is closed.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Longest request timeout a node accepts.
 const MAX_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -147,9 +146,9 @@ pub enum ClientError {
     /// An endpoint is not of the form `http://host:port` or `http://host:port/prefix`.
     #[error("invalid endpoint {0:?}; expected http://host:port or, with TLS, https://host:port, and optionally a path")]
     BadEndpoint(String),
-    /// The HTTP library could not be started.
+    /// The system's CA certificates could not be loaded.
     #[error("cannot create the HTTP client: {0}")]
-    Http(#[from] reqwest::Error),
+    Http(Box<dyn std::error::Error + Send + Sync>),
 }
 
 /// A client of a cluster. Clones share connections.
@@ -166,7 +165,7 @@ pub struct Client {
 }
 
 struct Inner {
-    http: reqwest::Client,
+    http: transport::Transport,
     endpoints: Vec<Url>,
     admin: Vec<Url>,
     config: ClientConfig,
@@ -209,14 +208,14 @@ impl Client {
     /// Creates a client without connecting. `env` supplies the clock, and randomness for idempotency keys and backoff.
     #[doc(hidden)]
     pub fn new(config: ClientConfig, env: Env) -> Result<Self, ClientError> {
-        let http = builder::http_builder(&config);
-        Self::with_http(config, env, http, None)
+        Self::with_credentials(config, env, None, None)
     }
 
-    fn with_http(
+    /// Creates a client. Without `trust`, it loads the system's CAs if it needs any.
+    fn with_credentials(
         config: ClientConfig,
         env: Env,
-        http: reqwest::ClientBuilder,
+        trust: transport::Trust,
         authorization: Option<HeaderValue>,
     ) -> Result<Self, ClientError> {
         let nodes = parse_endpoints(&config.endpoints)?;
@@ -224,15 +223,17 @@ impl Client {
         if nodes.is_empty() {
             return Err(ClientError::NoEndpoint);
         }
-        let http = http
-            .no_proxy()
-            .redirect(reqwest::redirect::Policy::none())
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .connect_timeout(Duration::from_secs(1))
-            .tcp_nodelay(true)
-            .build()?;
+
+        // Loading them is slow, and fails on a machine that has none.
+        #[cfg(feature = "tls")]
+        let trust = if trust.is_none() && nodes.iter().chain(&admin).any(|url| url.scheme() == "https") {
+            let system = crate::platform::security::tls::identity::system_client_config();
+            Some(system.map_err(|error| ClientError::Http(error.into()))?)
+        } else {
+            trust
+        };
         let inner = Inner {
-            http,
+            http: transport::new(env.clone(), trust),
             health: Health::new(nodes.len(), env.clock.now()),
             liveness: nodes.iter().map(|_| Liveness::default()).collect(),
             endpoints: nodes,

@@ -1,7 +1,13 @@
 //! Allowances for a reverse proxy between the client and a node.
+//!
+//! A proxy may send a write again when the reply is lost, and need not show itself in a header. A node that cannot serve the
+//! repeat refuses it without looking for the first copy. Such a refusal therefore proves nothing, unless the response shows
+//! that the request was sent once (I-HONEST).
 
-use http::header::{SERVER, VIA};
-use http::{HeaderMap, Method, StatusCode};
+use http::{HeaderMap, StatusCode};
+use reqwest::Url;
+
+use crate::kv::{Error, ErrorCode, InternalCause, Outcome, wire};
 
 /// The size of the largest request body that nginx accepts by default.
 pub(super) const MAX_PROXIED_BODY: usize = 1 << 20;
@@ -9,19 +15,32 @@ pub(super) const MAX_PROXIED_BODY: usize = 1 << 20;
 /// The response header by which a proxy promises that it sends no request twice.
 const NO_REPEATS: (&str, &str) = ("quorate-proxy", "no-repeats");
 
-/// Returns whether a refusal may be the answer to a proxy's repeat of a write that another node has applied (I-HONEST).
-///
-/// A proxy takes PUT and DELETE for idempotent, so it may send one again when the reply is lost. A node that is
-/// unavailable refuses the repeat without looking for the first attempt. Without an idempotency key, the repeat can also
-/// conflict with that attempt. Nodes send neither `Server` nor `Via`.
-pub(super) fn may_hide_write(method: &Method, has_key: bool, status: StatusCode, headers: &HeaderMap) -> bool {
+/// Returns whether a response shows that nothing between the client and the node repeats requests.
+pub(super) fn is_sent_once(endpoint: &Url, response: &HeaderMap) -> bool {
     let (name, promise) = NO_REPEATS;
-    let is_proxied = headers.contains_key(SERVER) || headers.contains_key(VIA);
-    let may_repeat = is_proxied && headers.get(name).is_none_or(|value| value != promise);
+    if response.get(name).is_some_and(|value| value == promise) {
+        return true;
+    }
 
-    let is_unavailable = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
-    let is_conflict = matches!(status, StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED);
-    may_repeat && matches!(*method, Method::PUT | Method::DELETE) && (is_unavailable || is_conflict && !has_key)
+    let Some(own) = response.get(wire::ADDRESS).and_then(|value| value.to_str().ok()) else { return false };
+    let Some((host, port)) = endpoint.host_str().zip(endpoint.port_or_known_default()) else { return false };
+    let dialled = format!("{host}:{port}");
+    own.split(',').any(|address| address.trim().eq_ignore_ascii_case(&dialled))
+}
+
+/// Returns whether a node could give this error to a repeat of a write that has applied. Without an idempotency key, the repeat
+/// can also conflict with the first copy.
+pub(super) fn may_hide_write(status: u16, code: ErrorCode, has_key: bool) -> bool {
+    let lacks_service = matches!(status, 408 | 429 | 500..) || code == ErrorCode::IdempotencyInFlight;
+    lacks_service || !has_key && matches!(code, ErrorCode::PreconditionFailed | ErrorCode::TooManySiblings)
+}
+
+/// Makes the outcome of a refusal unknown, because a proxy may have sent another copy of the write.
+pub(super) fn doubt(error: &mut Error) {
+    if error.outcome == Outcome::NotApplied && !error.is_recorded() {
+        error.outcome = Outcome::Unknown;
+        error.internal_cause = Some(InternalCause::UnprovenRefusal);
+    }
 }
 
 /// Returns the likely remedy for an error response that is not a node's.

@@ -1,5 +1,6 @@
 //! Retry policy: whether to retry a failed attempt, and which error to return. Performs no I/O.
 
+use super::proxy;
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 
 /// Failure of one attempt.
@@ -36,6 +37,7 @@ pub(super) struct Retry {
     max_attempts: u32,
     attempts: u32,
     unknown: bool,
+    has_unproven_refusal: bool,
     may_have_applied: bool,
     last: Option<Error>,
 }
@@ -43,7 +45,15 @@ pub(super) struct Retry {
 impl Retry {
     /// Starts tracking a call. `safe` means it is idempotent: a read, or a write with an idempotency key.
     pub(super) fn new(safe: bool, max_attempts: u32) -> Self {
-        Self { safe, max_attempts, attempts: 0, unknown: false, may_have_applied: false, last: None }
+        Self {
+            safe,
+            max_attempts,
+            attempts: 0,
+            unknown: false,
+            has_unproven_refusal: false,
+            may_have_applied: false,
+            last: None,
+        }
     }
 
     /// Returns the number of failed attempts.
@@ -56,9 +66,14 @@ impl Retry {
         started < self.max_attempts as usize
     }
 
-    /// Returns whether any failed attempt has an unknown outcome.
+    /// Returns whether any failed attempt has an unknown outcome, other than by a proxy's copy.
     pub(super) fn is_unknown(&self) -> bool {
         self.unknown
+    }
+
+    /// Returns whether a proxy may have sent another copy of a refused attempt.
+    pub(super) fn has_unproven_refusal(&self) -> bool {
+        self.has_unproven_refusal
     }
 
     /// Returns whether any failed attempt may have been applied, or was.
@@ -77,9 +92,11 @@ impl Retry {
                 (error, transient)
             }
         };
-        let harmless = self.safe || error.outcome == Outcome::NotApplied;
-        self.unknown |= error.outcome == Outcome::Unknown;
-        self.may_have_applied |= error.outcome != Outcome::NotApplied;
+        let was_refused = error.was_refused();
+        let harmless = self.safe || was_refused;
+        self.unknown |= error.outcome == Outcome::Unknown && !was_refused;
+        self.has_unproven_refusal |= error.outcome == Outcome::Unknown && was_refused;
+        self.may_have_applied |= !was_refused;
         let again = transient && harmless && self.attempts < self.max_attempts;
         // An endpoint that is down says less than a serving node's answer, of which it is often the cause.
         let is_answer = |error: &Error| !matches!(error.code, ErrorCode::Unreachable | ErrorCode::NotServing);
@@ -89,18 +106,30 @@ impl Retry {
         if again { RetryDecision::Again } else { RetryDecision::GiveUp(self.final_error()) }
     }
 
-    /// Returns the last telling error, with outcome `Unknown` if any attempt had that outcome.
+    /// Returns the last telling error, with outcome `Unknown` if any attempt may have applied.
     pub(super) fn final_error(&mut self) -> Error {
         let nothing = || Error::refused(ErrorCode::Unreachable, "the request was not attempted");
         let mut error = self.last.take().unwrap_or_else(nothing);
-        if self.unknown {
-            error.outcome = Outcome::Unknown;
-        }
+        include_earlier_attempts(&mut error, self.unknown, self.has_unproven_refusal);
         error
     }
 }
 
-/// Returns whether a `max_rate` has refused the request, and no attempt has applied it.
+/// Makes the outcome of a write's error cover its earlier attempts.
+pub(super) fn include_earlier_attempts(error: &mut Error, may_apply: bool, has_unproven_refusal: bool) {
+    // After an attempt that may apply, a write carries its age. So the key has looked for that attempt, and now rejects it too.
+    if error.is_recorded() {
+        return;
+    }
+    if may_apply {
+        error.outcome = Outcome::Unknown;
+        error.internal_cause = None;
+    } else if has_unproven_refusal {
+        proxy::doubt(error);
+    }
+}
+
+/// Returns whether a `max_rate` has refused the request, and nodes have refused its other attempts too.
 pub(crate) fn is_rate_limited(error: &Error) -> bool {
     error.is_rate_limited()
 }

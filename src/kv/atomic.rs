@@ -303,6 +303,12 @@ fn sibling_view(value: Value, version: Version, written_at: Wall, expires_at: Op
 }
 
 impl Applied {
+    /// Returns whether the operation was evaluated and rejected, which a linearizable key records under an idempotency key.
+    pub(crate) fn is_recorded_rejection(&self) -> bool {
+        use Rejection::{ConditionFailed, NotAnInteger, Overflow, ValueTooLarge};
+        matches!(self.output, Err(ConditionFailed | NotAnInteger | Overflow | ValueTooLarge))
+    }
+
     /// Builds the response to a read.
     pub(crate) fn into_read_answer(self, counted: Counted, explain: Option<Explain>) -> ReadAnswer {
         let context = context_of(&self);

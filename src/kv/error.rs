@@ -177,11 +177,16 @@ pub struct ReplicaReport {
     pub state: String,
 }
 
-/// A cause that only nodes act on. Clients never see it.
+/// A cause that only this crate acts on. Applications never see it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum InternalCause {
     /// The write was stored, and the creation of its bucket then hid it.
     HiddenWrite,
+    /// The key has recorded the rejection under the request's idempotency key, so it also rejects every other attempt.
+    RecordedRejection,
+    /// Nodes have refused every attempt. The outcome is unknown only because a proxy may have sent a further copy.
+    #[cfg(feature = "client")]
+    UnprovenRefusal,
 }
 
 /// A failed operation. Create one with [`Error::new`], and then set its other fields.
@@ -251,6 +256,20 @@ impl Error {
     #[must_use]
     pub fn refused(code: ErrorCode, detail: impl Into<String>) -> Self {
         Self::new(code, Outcome::NotApplied, detail)
+    }
+
+    pub(crate) fn is_recorded(&self) -> bool {
+        self.internal_cause == Some(InternalCause::RecordedRejection)
+    }
+
+    /// Returns whether no attempt of the client's own can have applied the write. Its retry then carries no age, for which a
+    /// busy key would refuse it. Nodes recognise a proxy's copies without one.
+    pub(crate) fn was_refused(&self) -> bool {
+        #[cfg(feature = "client")]
+        if self.internal_cause == Some(InternalCause::UnprovenRefusal) {
+            return true;
+        }
+        self.outcome == Outcome::NotApplied
     }
 
     pub(crate) fn bad_parameter(detail: impl Into<String>) -> Self {

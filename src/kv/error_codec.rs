@@ -93,10 +93,8 @@ impl From<ErrorJson> for Error {
 impl Error {
     /// Encodes the error of an operation that a peer has forwarded.
     pub(crate) fn to_peer_json(&self) -> String {
-        let code = match self.internal_cause {
-            Some(InternalCause::HiddenWrite) => ErrorCode::LayoutConflict,
-            None => self.code,
-        };
+        let is_hidden = self.internal_cause == Some(InternalCause::HiddenWrite);
+        let code = if is_hidden { ErrorCode::LayoutConflict } else { self.code };
         serde_json::to_string(&ErrorJson { code, ..self.clone().into() }).unwrap_or_default()
     }
 

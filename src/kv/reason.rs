@@ -5,7 +5,7 @@ use serde::de::IntoDeserializer;
 use serde::de::value::{Error as NameError, StrDeserializer};
 use serde::{Deserialize, Serialize};
 
-use super::{Error, ErrorCode, Outcome};
+use super::{Error, ErrorCode};
 
 /// The specific cause of an error, for callers that must tell apart errors with the same code.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize, JsonSchema)]
@@ -102,9 +102,9 @@ impl Error {
         Self { failed_condition: position.and_then(|position| position.try_into().ok()), ..self }
     }
 
-    /// Returns whether a `max_rate` has refused the request, and no attempt has applied it.
+    /// Returns whether a `max_rate` has refused the request, and nodes have refused its other attempts too.
     pub(crate) fn is_rate_limited(&self) -> bool {
-        self.reason() == Some(ErrorReason::RateLimited) && self.outcome == Outcome::NotApplied
+        self.reason() == Some(ErrorReason::RateLimited) && self.was_refused()
     }
 
     pub(crate) fn origin_failure(cause: impl std::fmt::Display) -> Self {

@@ -53,10 +53,10 @@ fn serve(stream: TcpStream, counts: &RequestCounts, answer: &dyn Fn(&str, usize)
         *count - 1
     };
     let Some((status, body)) = answer(&what, before) else { return };
-    let length = body.len();
+    let (length, address) = (body.len(), reader.get_ref().local_addr().unwrap());
     let head = format!("HTTP/1.1 {status} -\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n");
     // The client may have disconnected.
-    let _gone = write!(reader.get_mut(), "{head}connection: close\r\n\r\n{body}");
+    let _gone = write!(reader.get_mut(), "{head}quorate-address: {address}\r\nconnection: close\r\n\r\n{body}");
 }
 
 /// Builds a problem response with outcome `not_applied`.

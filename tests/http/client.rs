@@ -140,6 +140,62 @@ async fn write_carries_its_age_after_an_attempt_that_may_have_applied() {
     assert!(ages.lock().unwrap()[4] >= Some(3_600_000), "a repeat adds to the age that its caller gives");
 }
 
+/// After an ordinary close, the kernel would keep sending the request.
+#[tokio::test]
+async fn abandoned_request_resets_its_connection() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = client(vec![format!("http://{}", listener.local_addr().unwrap())], |_| {});
+    let options = WriteOptions { timeout: Duration::from_secs(30), ..WriteOptions::default() };
+    let receive = async {
+        let (stream, _) = listener.accept().await.unwrap();
+        stream.peek(&mut [0]).await.unwrap();
+        stream
+    };
+    let stream = tokio::select! {
+        result = client.put(id(b"k"), "v".into(), options) => panic!("{result:?}"),
+        stream = receive => stream,
+    };
+
+    let reset = tokio::time::timeout(Duration::from_secs(30), stream.ready(tokio::io::Interest::ERROR)).await;
+    assert!(reset.expect("the connection was not reset").unwrap().is_error());
+}
+
+#[tokio::test]
+async fn credentials_in_an_endpoint_are_sent_to_its_proxy() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let client = client(vec![format!("http://ada:p%40ss@{address}")], |config| config.max_attempts = 1);
+    let receive = async {
+        let mut head = vec![0; 65536];
+        let length = listener.accept().await.unwrap().0.read(&mut head).await.unwrap();
+        String::from_utf8_lossy(&head[..length]).into_owned()
+    };
+    let (_, head) = tokio::join!(client.get(id(b"k"), ReadOptions::default()), receive);
+    assert!(
+        head.contains("authorization: Basic YWRhOnBAc3M=\r\n") && head.contains(&format!("host: {address}\r\n")),
+        "{head}"
+    );
+}
+
+#[tokio::test]
+async fn refusal_is_final_under_each_of_the_nodes_own_addresses() {
+    let tasks = Tasks::default();
+    let node = node(&tasks).await;
+    let refusal = Error::refused(ErrorCode::NotServing, "draining");
+    let (elsewhere, _) = failing(&tasks, vec![refusal.clone()]).await;
+    for (url, outcome) in [
+        (node.url.replace("127.0.0.1", "localhost"), Outcome::NotApplied),
+        (node.url, Outcome::NotApplied),
+        (elsewhere, Outcome::Unknown),
+    ] {
+        node.kv.fail_next(refusal.clone());
+        let client = client(vec![url], |config| config.max_attempts = 1);
+        let error = client.put(id(b"k"), "v".into(), WriteOptions::default()).await.unwrap_err();
+        assert_eq!((error.code, error.outcome), (ErrorCode::NotServing, outcome));
+    }
+    tasks.shutdown().await;
+}
+
 #[tokio::test]
 async fn client_returns_the_same_results_as_the_store() {
     let tasks = Tasks::default();

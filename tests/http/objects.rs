@@ -526,6 +526,7 @@ async fn shutdown_finishes_requests_and_stops_all_tasks() {
     idle.write_all(&request("PUT", b"/v1/kv/b/late", &[], b"v")).await.unwrap();
     let refusal = receive(&mut idle, false).await.expect("the write must have a known outcome");
     assert_eq!((refusal.problem(), &refusal.json()["outcome"]), ("not_serving".into(), &"not_applied".into()));
+    assert!(refusal.header("quorate-address").unwrap().starts_with(&idle.peer_addr().unwrap().to_string()));
     assert_eq!(idle.read(&mut [0; 16]).await.unwrap(), 0, "shutdown must close idle connections");
     busy.write_all(b"v").await.unwrap();
     assert_eq!(receive(&mut busy, false).await.unwrap().status, 204, "shutdown must finish in-flight requests");

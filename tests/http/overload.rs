@@ -119,6 +119,7 @@ async fn connection_over_the_limit_gets_503_when_none_is_idle() {
         let request = request("PUT", b"/v1/kv/b/k", &[], &[b'v'; 100_000]);
         let refused = raw_http::send_unchecked(server.address, &request).await;
         assert_eq!((refused.status, refused.json()["code"].as_str()), (503, Some("overloaded")));
+        assert!(refused.header("quorate-address").unwrap().starts_with(&server.address.to_string()));
         waits.insert(refused.header("retry-after").unwrap().parse::<u64>().unwrap());
     }
     assert!(
@@ -215,6 +216,7 @@ async fn overloaded_node_rejects_requests_without_parsing_them() {
         let refused = receive(&mut stream, false).await.unwrap();
         assert_eq!((refused.status, refused.problem().as_str()), (503, "overloaded"), "{verb} with {size} bytes");
         assert!(refused.header("retry-after").is_some());
+        assert!(refused.header("quorate-address").unwrap().starts_with(&server.address.to_string()));
         // Small requests are rejected before they reach hyper (no Date header), even after a large one.
         assert_eq!(refused.header("date").is_some(), size > 8192, "{verb} with {size} bytes");
     }

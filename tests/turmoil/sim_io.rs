@@ -235,6 +235,10 @@ impl quorate::server::http::Accept for SimListener {
         let (stream, _) = self.0.accept().await.expect("turmoil's accept does not fail");
         (Socket::new(stream, Arc::clone(&self.1), false).expect("a connected socket has both addresses"), None)
     }
+
+    fn local_address(&self, _: &Socket) -> Option<SocketAddr> {
+        None
+    }
 }
 
 /// A connection that injects socket faults and traces its traffic.

@@ -32,8 +32,11 @@ def problem(status, code, outcome, headers=None):
 
 
 @contextmanager
-def proxy(respond):
-    """Yields the URL and a list of the requests. If `respond(request)` returns `None`, the connection is closed."""
+def proxy(respond, headers=(("quorate-proxy", "no-repeats"),)):
+    """Yields the URL and a list of the requests. If `respond(request)` returns `None`, the connection is closed.
+
+    `headers` are added to each response.
+    """
     requests = []
 
     class Handler(BaseHTTPRequestHandler):
@@ -43,7 +46,7 @@ def proxy(respond):
             requests.append(request)
             if (response := respond(request)) is not None:
                 self.send_response_only(response.status_code)
-                for name, value in [*response.headers.items(), ("connection", "close")]:
+                for name, value in [*response.headers.items(), *headers, ("connection", "close")]:
                     self.send_header(name, value)
                 with suppress(ConnectionError):  # The client may have given up.
                     self.end_headers()

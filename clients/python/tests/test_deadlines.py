@@ -1,13 +1,15 @@
 """The timeout covers a whole exchange, however the endpoint spreads its reply."""
 
 import asyncio
+import select
 import socket
 import threading
 from contextlib import contextmanager, suppress
 
 import pytest
+from cluster import DEADLINE
 
-from quorate import AsyncClient, Client
+from quorate import AsyncClient, Client, UnknownOutcomeError
 
 ENDLESS_REPLIES = [b"HTTP/1.1 200 OK\r\nx-padding: ", b"HTTP/1.1 200 OK\r\ncontent-length: 1000000\r\n\r\n"]
 TRICKLED_BYTES = 600
@@ -54,3 +56,20 @@ def test_a_call_moves_on_from_an_endpoint_that_trickles(cluster, client, key, st
     with trickling(start) as (url, sent):
         assert read([url, cluster.endpoints[0]], key) == b"v"
         assert 0 < len(sent) < TRICKLED_BYTES
+
+
+@pytest.mark.parametrize("client_class", [Client, AsyncClient])
+def test_an_abandoned_request_resets_its_connection(client_class):
+    async def write(url):
+        client = client_class(url, timeout=2, max_attempts=1)
+        # The blocking client raises before it returns anything to await.
+        await client.bucket("b").increment("k")
+
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        with pytest.raises(UnknownOutcomeError):
+            asyncio.run(write(f"http://127.0.0.1:{frozen.getsockname()[1]}"))
+        with frozen.accept()[0] as connection:
+            # An ordinary close leaves the connection half open, which is no hang-up.
+            poll = select.poll()
+            poll.register(connection, select.POLLHUP)
+            assert poll.poll(DEADLINE * 1000)

@@ -255,22 +255,42 @@ def test_the_client_leaves_a_frozen_endpoint_and_stays_away(cluster):
             frozen.accept()
 
 
+@pytest.mark.parametrize("increment", INCREMENTS)
 @pytest.mark.parametrize(
     ("headers", "error"),
     [
-        ({}, NotAppliedError),
-        ({"server": "nginx"}, UnknownOutcomeError),
-        ({"via": "1.1 proxy"}, UnknownOutcomeError),
-        ({"server": "nginx", "quorate-proxy": "no-repeats"}, NotAppliedError),
+        ({}, UnknownOutcomeError),
+        ({"quorate-address": "127.0.0.1:1, node:{port}"}, UnknownOutcomeError),
+        ({"quorate-address": "node:1, 127.0.0.1:{port}"}, NotAppliedError),
+        ({"quorate-proxy": "no-repeats"}, NotAppliedError),
     ],
 )
-def test_a_refusal_is_not_final_behind_a_proxy_that_may_repeat_the_write(headers, error):
+def test_a_refusal_is_final_only_if_the_request_was_sent_once(headers, error, increment):
+    def refuse(request):
+        added = {name: value.format(port=httpx.URL(url).port) for name, value in headers.items()}
+        refusal = problem(503, "not_serving", "not_applied", added)
+        results = [{"status": 503, "error": refusal.json()}]
+        return httpx.Response(200, headers=added, json={"results": results}) if "batch" in request.path else refusal
+
     with (
-        proxy(lambda _: problem(503, "not_serving", "not_applied", headers)) as (url, _),
-        Client(url, max_attempts=1, timeout=60) as client,
-        pytest.raises(error),
+        proxy(refuse, headers=()) as (url, requests),
+        Client(url, max_attempts=2, timeout=60) as client,
+        pytest.raises(error) as raised,
     ):
-        client.bucket("b").put("k", b"v", blind=True)
+        increment(client.bucket("b"), "k")
+    assert ["quorate-retry-age" in request.headers for request in requests] == [False, False]
+    assert error is NotAppliedError or "first_attempt_at" in raised.value.retry_options
+
+
+@pytest.mark.parametrize("increment", INCREMENTS[:2])
+def test_a_recorded_rejection_resolves_a_repeat_that_has_its_age(client, key, increment):
+    bucket, options = client.bucket("atomic", JSON), {"idempotency_key": key, "repeat": True}
+    bucket.put(key, "no number")
+    with pytest.raises(UnknownOutcomeError):
+        increment(bucket, key, **options)
+    with pytest.raises(NotAppliedError) as raised:
+        increment(bucket, key, **options, first_attempt_at=time.time())
+    assert raised.value.reason is ErrorReason.NOT_AN_INTEGER
 
 
 def test_a_batch_fits_the_default_size_limit_of_nginx_and_a_refusal_names_it():

@@ -6,17 +6,21 @@ import type { Core } from './core.js';
 import { decodeProblem, decodeRead, decodeWrite, type Reply, required, type WireResult } from './decode.js';
 import { type Document, FIRST_ATTEMPT } from './encode.js';
 import {
+  Doubt,
+  doubtAfter,
   type ErrorCode,
   type Failure,
   isTransient,
   lacksReplicas,
   RequestError,
+  resolvesRepeat,
   toError,
   UnknownOutcomeError,
 } from './errors.js';
 import type { Ending } from './failover.js';
 import { formatJson } from './json.js';
 import type { CallOptions, Operation } from './options.js';
+import { markIfUnproven } from './proxy.js';
 import { randomId } from './random.js';
 import type { ReadResult, WriteResult } from './results.js';
 import { abortable, backoff, sleep } from './time.js';
@@ -32,7 +36,11 @@ export type BatchResult<T> = ReadResult<T> | WriteResult | RequestError;
 /** An operation, and the result of its latest attempt. */
 interface Item<T> {
   document: Document;
-  repeat?: boolean;
+  /** Set if the caller repeats an earlier call, with the time that it gives for that. */
+  repeat?: { firstAttemptAt?: number };
+  doubt?: Doubt;
+  /** The `Date.now()` at which the first attempt that has left a doubt began. */
+  doubtedSince?: number;
   /** Whether the caller has chosen the idempotency key. */
   hasOwnKey?: boolean;
   contextRead?: ContextRead;
@@ -46,7 +54,7 @@ export async function batch<T>(
 ): Promise<BatchResult<T>[]> {
   const items = operations.map((operation): Item<T> => ({
     document: core.encode(operation),
-    repeat: operation.op !== 'get' && operation.repeat,
+    repeat: operation.op !== 'get' && operation.repeat ? { firstAttemptAt: operation.firstAttemptAt } : undefined,
     hasOwnKey: operation.op !== 'get' && operation.idempotencyKey !== undefined,
   }));
   // Rejects an invalid patch before any round is sent.
@@ -101,10 +109,10 @@ function toRounds<T>(items: Item<T>[]): Item<T>[][] {
   return rounds;
 }
 
-function notSent<T>({ document, repeat = false }: Item<T>, code: ErrorCode): RequestError {
+function notSent<T>({ document, repeat }: Item<T>, code: ErrorCode): RequestError {
   const detail = 'not sent, because an earlier operation on this key has an unknown outcome; resolve that one first';
   const { idempotency_key, context, firstAttemptAt } = document;
-  return toError({ code, detail, mayApply: repeat, firstAttemptAt }, idempotency_key, context);
+  return toError({ code, detail, mayApply: !!repeat, firstAttemptAt }, idempotency_key, context);
 }
 
 async function readContexts<T>(core: Core<T>, items: Item<T>[], options: CallOptions): Promise<void> {
@@ -166,10 +174,13 @@ async function sendWithRetries<T>(core: Core<T>, items: Item<T>[], options: Call
         continue;
       }
       const { op, idempotency_key, context } = item.document;
-      const inDoubt = ('value' in ending && ending.inDoubt) || item.result instanceof UnknownOutcomeError;
-      const mayApply = op !== 'get' && (inDoubt || item.repeat || reply.mayApply);
-      if (op !== 'get' && (inDoubt || reply.mayApply)) item.document.firstAttemptAt ??= sentAt;
-      const { firstAttemptAt } = item.document;
+      const earlier = [item.doubt ?? Doubt.None, 'value' in ending ? ending.doubt : Doubt.None];
+      item.doubt = op === 'get' ? Doubt.None : doubtAfter(reply, ...earlier);
+      if (item.doubt !== Doubt.None) item.doubtedSince ??= sentAt;
+      if (item.doubt === Doubt.Attempt) item.document.firstAttemptAt ??= item.doubtedSince;
+      const isOpenRepeat = !!item.repeat && !resolvesRepeat(reply, item.repeat.firstAttemptAt);
+      const mayApply = item.doubt !== Doubt.None || isOpenRepeat;
+      const firstAttemptAt = item.document.firstAttemptAt ?? item.doubtedSince;
       item.result = toError({ ...reply, mayApply, firstAttemptAt }, idempotency_key, context);
       if (item.document.isOptional && lacksReplicas(reply.code)) continue;
       if (isTransient(reply) || core.dropRejectedFloor(item.document, reply.code)) retries.set(item, reply);
@@ -212,14 +223,17 @@ async function send<T>(
     const { code, detail, reason, requestId, retryAfterMs } = error;
     return { failure: { code, detail, reason, requestId, retryAfterMs, mayApply: false } };
   }
-  const decode = ({ body }: Reply) => {
-    const { results } = JSON.parse(body) as { results: WireResult[] };
+  const decode = (reply: Reply) => {
+    const { results } = JSON.parse(reply.body) as { results: WireResult[] };
     return items.map(({ document }, index) => {
       const { op, key_b64 } = document;
       const result = required('a result', results[index]);
       if (!document.explain) delete result.explain;
       core.record(document, held[index]!, result);
-      if (result.error) return decodeProblem(result.error, undefined, result.explain);
+      if (result.error) {
+        const failure = decodeProblem(result.error, undefined, result.explain);
+        return markIfUnproven(failure, result.status ?? 500, reply);
+      }
       return op === 'get' || op === 'patch' ? decodeRead(key_b64, result, core.codec) : decodeWrite(result);
     });
   };

@@ -13,6 +13,8 @@ export interface Reply {
   status: number;
   headers: Headers;
   body: string;
+  /** Whether it shows that the request was not repeated on its way. */
+  isSentOnce: boolean;
 }
 
 export interface WireSibling {
@@ -32,11 +34,13 @@ interface Problem {
   request_id?: string;
   retry_after_ms?: number | null;
   condition?: number;
+  recorded?: boolean;
   explain?: unknown;
 }
 
 /** The result of one operation, as in a batch. */
 export interface WireResult {
+  status?: number;
   siblings?: WireSibling[];
   etag?: string | null;
   context?: string | null;
@@ -143,6 +147,7 @@ export function decodeProblem(problem: Problem, retryAfterMs?: number, explain?:
     requestId: problem.request_id || undefined,
     retryAfterMs: problem.retry_after_ms ?? retryAfterMs,
     condition: problem.condition,
+    isRecorded: problem.recorded,
     explain: decodeExplain(problem.explain ?? explain),
   };
 }

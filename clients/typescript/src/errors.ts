@@ -49,6 +49,32 @@ export interface Failure {
   explain?: Explain;
   /** The `Date.now()` at which the write's first attempt began. */
   firstAttemptAt?: number;
+  /** Whether the key has recorded this rejection under the idempotency key. */
+  isRecorded?: boolean;
+  /** Whether this refusal may be the answer to a proxy's repeat. */
+  isUnproven?: boolean;
+}
+
+/** The reason why a write that has only failed so far may apply anyway, from the weakest to the strongest. */
+export enum Doubt {
+  None,
+  /** A proxy may have sent another copy. Nodes recognise that, so a retry needs no age, which a busy key refuses. */
+  Proxy,
+  /** An attempt of the client's own may apply. */
+  Attempt,
+}
+
+/** Returns the doubt about a write after a failure, given that from its earlier attempts. */
+export function doubtAfter(failure: Failure, ...earlier: Doubt[]): Doubt {
+  // The record, or the receipt of a transaction's failed condition, also keeps an earlier attempt from applying.
+  if (failure.isRecorded || failure.condition !== undefined) return Doubt.None;
+  return failure.mayApply ? Doubt.Attempt : Math.max(failure.isUnproven ? Doubt.Proxy : Doubt.None, ...earlier);
+}
+
+/** Returns whether the failure of a repeat shows that the first call did not apply. */
+export function resolvesRepeat(failure: Pick<Failure, 'condition' | 'isRecorded'>, firstAttemptAt?: number): boolean {
+  // Without the age of the first call, the key cannot know whether it has forgotten that.
+  return failure.condition !== undefined || (!!failure.isRecorded && firstAttemptAt !== undefined);
 }
 
 interface RetryOptions {
@@ -74,12 +100,11 @@ export function toError(failure: Failure, idempotencyKey?: string, context?: str
   return new NotAppliedError(failure);
 }
 
-/** Keeps a failed repeat unknown. Only a transaction's failed condition shows that the first call did not apply. */
+/** Keeps a failed repeat unknown, unless its failure shows that the first call did not apply. */
 export function unknownIfRepeat<R>(call: Promise<R>, options: RetryOptions): Promise<R> {
   const { repeat, idempotencyKey, context, firstAttemptAt } = options;
   return call.catch((error: unknown) => {
-    const isProof = error instanceof ConditionFailedError && error.condition !== undefined;
-    if (!repeat || isProof || !(error instanceof NotAppliedError)) throw error;
+    if (!repeat || !(error instanceof NotAppliedError) || resolvesRepeat(error, firstAttemptAt)) throw error;
     throw toError({ ...error, mayApply: true, firstAttemptAt }, idempotencyKey, context);
   });
 }
@@ -102,6 +127,8 @@ export abstract class RequestError extends QuorateError {
   readonly isTransient: boolean;
   /** With `explain: true`, the report of the last attempt, if its response had one. */
   readonly explain: Explain | undefined;
+  /** @internal */
+  readonly isRecorded: boolean | undefined;
 
   constructor(failure: Failure) {
     super(`${failure.code}: ${failure.detail}${failure.mayApply ? ' (the write may have been applied)' : ''}`);
@@ -112,6 +139,7 @@ export abstract class RequestError extends QuorateError {
     this.retryAfterMs = failure.retryAfterMs ?? 0;
     this.isTransient = isTransient(failure);
     this.explain = failure.explain;
+    this.isRecorded = failure.isRecorded;
   }
 }
 

@@ -14,10 +14,10 @@ import { checked, CLIENT } from './checks.js';
 import { text } from './codecs.js';
 import { decodeFailure, type Reply } from './decode.js';
 import { type Request, toByteString } from './encode.js';
-import { type Failure, isTransient, lacksReplicas, toError } from './errors.js';
+import { Doubt, doubtAfter, type Failure, isTransient, lacksReplicas, toError } from './errors.js';
 import type { CallOptions, NearCacheOptions } from './options.js';
 import type { CacheProblem } from './problems.js';
-import { mayHideWrite } from './proxy.js';
+import { isSentOnce, markIfUnproven } from './proxy.js';
 import { randomId } from './random.js';
 import { backoff, checkDuration, formatDuration, sleep } from './time.js';
 import { traceHeaders } from './trace.js';
@@ -51,8 +51,8 @@ export interface ClientOptions {
 
 type Attempt<R> = { value: R } | { failure: Failure; timedOut?: boolean };
 
-/** The end of a call. `inDoubt` is whether an attempt before the successful one may have been applied. */
-export type Ending<R> = { value: R; inDoubt: boolean; node: number } | { failure: Failure };
+/** The end of a call. `doubt` is what the attempts before the successful one have left. */
+export type Ending<R> = { value: R; doubt: Doubt; node: number } | { failure: Failure };
 
 function parseEndpoint(endpoint: string): string {
   const url = URL.canParse(endpoint) ? new URL(endpoint) : undefined;
@@ -111,7 +111,7 @@ export class Nodes {
     let deadline = performance.now() + checkDuration('timeoutMs', options.timeoutMs ?? this.timeoutMs);
     const firstAttemptAt = request.firstAttemptAt ?? Date.now();
     const began = performance.now() - Math.max(Date.now() - firstAttemptAt, 0);
-    let mayApply = false;
+    let doubt = Doubt.None;
     let reported: Failure | undefined;
     for (let attempts = 1, rateLimited = 0; ; attempts++) {
       const [node, started] = [queue[0]!, performance.now()];
@@ -119,16 +119,15 @@ export class Nodes {
       const share = Math.max(deadline - started, 1) / (canFailOver ? 2 : 1);
       const longest = request.isOptional ? Math.max((deadline - began) / 5, MIN_OPTIONAL_WAIT_MS) : Infinity;
       const limit = Math.min(share, longest, MAX_NODE_TIMEOUT_MS);
-      if (mayApply || request.firstAttemptAt) {
+      if (doubt === Doubt.Attempt || request.firstAttemptAt) {
         // The monotonic clock may have stood still while the machine slept.
         const age = Math.max(started - began, Date.now() - firstAttemptAt);
         request = { ...request, headers: { ...request.headers, 'quorate-retry-age': `${Math.ceil(age)}` } };
       }
       const attempt = await this.attempt(this.endpoints[node.index]!, request, decode, limit, options.signal);
-      if ('value' in attempt) return { value: attempt.value, inDoubt: mayApply, node: node.index };
+      if ('value' in attempt) return { value: attempt.value, doubt, node: node.index };
       const { failure, timedOut } = attempt;
-      // The receipt of a transaction's failed condition also keeps an earlier attempt from applying.
-      mayApply = !!request.writes && failure.condition === undefined && (mayApply || failure.mayApply);
+      if (request.writes) doubt = doubtAfter(failure, doubt);
 
       // An endpoint that is down says less than a serving node's answer, of which it is often the cause.
       if (!reported || failure.code !== 'unreachable' || ['unreachable', 'not_serving'].includes(reported.code)) {
@@ -151,7 +150,7 @@ export class Nodes {
       const hasTriedEnough = request.isOptional && lacksReplicas(failure.code) && attempts >= count;
       const isLast = hasTriedEnough || attempts >= this.maxAttempts;
       if (!isTransient(failure) || isLast || Math.max(now, readyAt) >= deadline) {
-        return { failure: { ...reported, mayApply, firstAttemptAt } };
+        return { failure: { ...reported, mayApply: doubt !== Doubt.None, firstAttemptAt } };
       }
       // A timer can fire slightly early.
       while (performance.now() < readyAt) await sleep(readyAt - performance.now(), options.signal);
@@ -179,7 +178,8 @@ export class Nodes {
     let reply: Reply;
     try {
       const response = await (this.#fetch ?? fetch)(url, { ...init, signal: controller.signal });
-      reply = { status: response.status, headers: response.headers, body: await response.text() };
+      const { status, headers } = response;
+      reply = { status, headers, body: await response.text(), isSentOnce: isSentOnce(endpoint, headers) };
     } catch (error) {
       signal?.throwIfAborted();
       const cause = ((error as Error).cause ?? error) as { code?: unknown; message?: string };
@@ -191,11 +191,7 @@ export class Nodes {
       signal?.removeEventListener('abort', abort);
     }
     const succeeded = (reply.status >= 200 && reply.status < 300) || (reply.status === 304 && request.waitMs);
-    if (!succeeded) {
-      const failure = decodeFailure(reply);
-      failure.mayApply ||= mayHideWrite(request.method, reply.status, reply.headers);
-      return { failure };
-    }
+    if (!succeeded) return { failure: markIfUnproven(decodeFailure(reply), reply.status, reply) };
     try {
       return { value: decode(reply) };
     } catch (error) {

@@ -52,7 +52,7 @@ async function tryAcquire(target: Target, signal: AbortSignal | undefined): Prom
     if (error instanceof ConditionFailedError) return undefined;
     if (!(error instanceof UnknownOutcomeError)) throw error;
     version = await ownVersion(target, id, { signal }).catch(() => Promise.reject(error));
-    if (!version && error.code !== 'precondition_failed') throw error;
+    if (!version) throw error;
   }
   const lock = version ? new Lock(target, id, version, sentAt) : undefined;
   if (lock?.lost) throw new LockLostError(`taking the lock ${String(key)} took longer than ttlMs allows; raise it`);

@@ -1,14 +1,32 @@
 // Allowances for a reverse proxy between the client and a node.
+//
+// A proxy may send a write again when the reply is lost, and need not show itself in a header. A node that cannot serve
+// the repeat refuses it without looking for the first copy. Such a refusal therefore proves nothing, unless the
+// response shows that the request was sent once.
 
-/**
- * Returns whether a refusal may be the answer to a proxy's repeat of a write that another node has applied.
- *
- * A proxy may send a PUT or DELETE again when the reply is lost. A node that is unavailable refuses the repeat without
- * looking for the first attempt. Nodes send neither `Server` nor `Via`.
- */
-export function mayHideWrite(method: string, status: number, headers: Headers): boolean {
-  const mayRepeat = (headers.has('server') || headers.has('via')) && headers.get('quorate-proxy') !== 'no-repeats';
-  return mayRepeat && (method === 'PUT' || method === 'DELETE') && (status >= 500 || status === 429);
+import type { Failure } from './errors.js';
+
+/** Returns whether this is Node.js. A browser itself repeats a request whose connection breaks, and does not say so. */
+function isNode(): boolean {
+  const { process } = globalThis as { process?: { versions?: { node?: string } } };
+  return process?.versions?.node !== undefined && !('document' in globalThis);
+}
+
+/** Returns whether a response shows that nothing between the client and the node repeats requests. */
+export function isSentOnce(endpoint: string, headers: Headers): boolean {
+  if (!isNode()) return false;
+  if (headers.get('quorate-proxy') === 'no-repeats') return true;
+  const own = headers.get('quorate-address');
+  if (!own) return false;
+  const { hostname, port, protocol } = new URL(endpoint);
+  const dialled = `${hostname}:${port || (protocol === 'https:' ? 443 : 80)}`;
+  return own.split(',').some((address) => address.trim().toLowerCase() === dialled);
+}
+
+/** Marks a failure that may be the answer to a proxy's repeat. In a batch, `status` is that of the operation. */
+export function markIfUnproven(failure: Failure, status: number, reply: { isSentOnce: boolean }): Failure {
+  const lacksService = status >= 500 || status === 408 || status === 429 || failure.code === 'idempotency_in_flight';
+  return lacksService && !reply.isSentOnce ? { ...failure, isUnproven: true } : failure;
 }
 
 /** Returns the likely remedy for an error response that is not a node's. */

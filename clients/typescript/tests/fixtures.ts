@@ -52,7 +52,11 @@ export function intercept(
     const forward = () => until(() => fetch(url, init).then((response) => response.status !== 503 && response));
     const request = { url, method: init.method, headers: new Headers(init.headers), body: init.body, forward };
     requests.push(request);
-    return (await respond(request)) ?? Promise.reject(new TypeError('fetch failed'));
+    const response = await respond(request);
+    if (!response) throw new TypeError('fetch failed');
+    // A response from a test stands for the node's own, unless the test gives an address.
+    if (!response.url && !response.headers.has('quorate-address')) response.headers.set('quorate-address', url.host);
+    return response;
   };
   return { client: new Client(cluster.endpoints, { timeoutMs: 60_000, ...options, fetch: intercepting }), requests };
 }

@@ -241,15 +241,54 @@ test('a call moves on from an endpoint that trickles the head or body of its res
   await Promise.all(starts.map(readThrough));
 });
 
-test('a refusal is not final behind a proxy that may repeat the write', async () => {
-  for (const [headers, kind] of [
-    [{}, NotAppliedError],
-    [{ server: 'nginx' }, UnknownOutcomeError],
-    [{ via: '1.1 proxy' }, UnknownOutcomeError],
-    [{ server: 'nginx', 'quorate-proxy': 'no-repeats' }, NotAppliedError],
+test('a refusal is final only if the request was sent once', async () => {
+  const increments = [
+    (client: Client) => client.bucket('b').increment('k'),
+    (client: Client) => client.bucket('b').transact([{ op: 'increment', key: 'k' }]),
+    async (client: Client) => {
+      throw (await client.bucket('b').batch([{ op: 'increment', key: 'k' }]))[0] as Error;
+    },
+  ];
+  for (const [address, promise, kind] of [
+    ['', '', UnknownOutcomeError],
+    ['127.0.0.1:1, node:PORT', '', UnknownOutcomeError],
+    ['node:1, 127.0.0.1:PORT', '', NotAppliedError],
+    ['', 'no-repeats', NotAppliedError],
   ] as const) {
-    const { client } = intercept(() => problem(503, 'not_serving', 'not_applied', headers), { maxAttempts: 1 });
-    await failure<RequestError>(blindPut(client), kind);
+    for (const increment of increments) {
+      const { client, requests } = intercept(
+        async ({ url }) => {
+          const headers = { 'quorate-address': address.replace('PORT', url.port), 'quorate-proxy': promise };
+          const refusal = problem(503, 'not_serving', 'not_applied', headers);
+          if (url.pathname !== '/v1/batch') return refusal;
+          return Response.json({ results: [{ status: 503, error: await refusal.json() }] }, { headers });
+        },
+        { maxAttempts: 2 },
+      );
+      const error = await failure<RequestError>(increment(client), kind);
+      assert.deepEqual(requests.map(({ headers }) => headers.has('quorate-retry-age')), [false, false]);
+      assert.ok(!(error instanceof UnknownOutcomeError) || error.retryOptions.firstAttemptAt);
+    }
+  }
+});
+
+test('a refusal is never final in a browser, which repeats requests itself', async () => {
+  const { client } = intercept(() => problem(503, 'not_serving', 'not_applied'), { maxAttempts: 1 });
+  await failure(blindPut(client), NotAppliedError);
+  Reflect.set(globalThis, 'document', {});
+  await failure(blindPut(client), UnknownOutcomeError).finally(() => Reflect.deleteProperty(globalThis, 'document'));
+});
+
+test('a recorded rejection resolves a repeat that has its age', async () => {
+  const [bucket, key] = [client.bucket('atomic', text), randomUUID()];
+  await bucket.put(key, 'no number');
+  const repeat = { idempotencyKey: key, repeat: true };
+  for (const [options, kind] of [
+    [repeat, UnknownOutcomeError],
+    [{ ...repeat, firstAttemptAt: Date.now() }, NotAppliedError],
+  ] as const) {
+    assert.equal((await failure<RequestError>(bucket.increment(key, 1, options), kind)).reason, 'not_an_integer');
+    assert.ok((await bucket.batch([{ op: 'increment', key, ...options }]))[0] instanceof kind);
   }
 });
 

@@ -244,7 +244,7 @@ fn describe_error(error: &Error) -> String {
 
 /// Strips the HTTP client's uninformative prefixes from an error chain.
 pub(crate) fn shorten_error(error: &str) -> String {
-    let links = ["error sending request: ", "client error (Connect): ", "tcp connect error: "];
+    let links = ["client error (Connect): ", "tcp connect error: "];
     links.iter().fold(error.to_owned(), |error, link| error.replace(link, ""))
 }
 
@@ -499,7 +499,7 @@ mod tests {
         for (bytes, text) in sizes {
             assert_eq!(size(bytes), text);
         }
-        let chain = "http://a:1/: error sending request: client error (Connect): tcp connect error: refused";
+        let chain = "http://a:1/: client error (Connect): tcp connect error: refused";
         assert_eq!(shorten_error(chain), "http://a:1/: refused");
     }
 

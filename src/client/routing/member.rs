@@ -12,7 +12,8 @@ use reqwest::{Method, Url};
 
 use crate::client::attempt::{self, Destination, Request};
 use crate::client::liveness::Liveness;
-use crate::client::{IDLE_TIMEOUT, Inner, decode_json};
+use crate::client::transport::IDLE_TIMEOUT;
+use crate::client::{Inner, decode_json};
 use crate::kv::admin::MemberIdentity;
 use crate::protocol::types::Mono;
 use crate::protocol::types::sync::Mutex;

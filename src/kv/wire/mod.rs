@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 use super::{
-    ContextToken, Counted, ETag, Error, ErrorCode, ErrorReason, KeyGap, ListCursor, Outcome, ReplicaReport,
-    SiblingView, Value,
+    ContextToken, Counted, ETag, Error, ErrorCode, ErrorReason, InternalCause, KeyGap, ListCursor, Outcome,
+    ReplicaReport, SiblingView, Value,
 };
 use crate::kv::millis;
 use crate::protocol::causality::Dot;
@@ -44,6 +44,9 @@ pub(crate) const RETRY_AGE: &str = "quorate-retry-age";
 /// The header with which a client says that it has just made up the request's idempotency keys, and its only value.
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) const ATTEMPT: (&str, &str) = ("quorate-attempt", "first");
+/// `Quorate-Address`: the addresses under which a client reaches the node directly.
+#[cfg(any(feature = "http", feature = "client"))]
+pub(crate) const ADDRESS: &str = "quorate-address";
 /// The header that marks a PUT as an update which keeps its key's expiry, and its only value.
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) const INHERIT: (&str, &str) = ("quorate-inherit", "expiry");
@@ -340,6 +343,10 @@ pub struct ProblemDocument {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub condition: Option<u16>,
+    /// Whether the key has recorded this rejection under the idempotency key. If the request had `Quorate-Retry-Age`, no
+    /// earlier attempt has applied, and none will.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub recorded: bool,
 }
 
 impl ProblemDocument {
@@ -347,6 +354,7 @@ impl ProblemDocument {
     #[must_use]
     pub fn of(error: Error, status: u16, title: &str, retry: Option<&str>) -> Self {
         Self {
+            recorded: error.is_recorded(),
             kind: problem_type(error.code.as_str()),
             title: title.to_owned(),
             status,
@@ -401,7 +409,7 @@ impl ProblemDocument {
             context: self.context.map(Box::new),
             explain: None,
             failed_condition: self.condition,
-            internal_cause: None,
+            internal_cause: self.recorded.then_some(InternalCause::RecordedRejection),
         }
     }
 }

@@ -134,6 +134,7 @@ impl BoundListeners {
 
         let clients = Connections::new();
         let mut client_routes = client_router(Arc::clone(&api));
+        client_routes.advertise(advertised);
         let has_admin_token = self.config.admin_token.is_some();
         let mut admin_routes = admin_router(Arc::clone(&api), self.config.admin_token);
         if !self.config.insecure {

@@ -13,7 +13,7 @@ use crate::datatypes::atomic::{Action, Applied, Operation, Register};
 use crate::features::atomic::{AtomicPlan, AtomicResult};
 use crate::features::transactions::Registers;
 use crate::kv::atomic::not_atomic_error;
-use crate::kv::{Error, Lifetime, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
+use crate::kv::{Error, InternalCause, Lifetime, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
 use crate::node::buckets::catalog::Catalog;
 use crate::node::buckets::locks::LockSupport;
 use crate::node::state::NodeState;
@@ -106,7 +106,8 @@ impl AtomicRequests {
 
         let id = &request.id;
         let options = &request.options;
-        if self.catalog.kind_of(&id.bucket) == Some(BucketKind::Linearizable) {
+        let is_linearizable = self.catalog.kind_of(&id.bucket) == Some(BucketKind::Linearizable);
+        if is_linearizable {
             reject_sloppy(options.sloppy || options.w == Level::Any, &id.bucket)?;
         } else if self.node.cache.bucket(&id.bucket).is_none() {
             return Err(not_atomic_error(id));
@@ -130,8 +131,12 @@ impl AtomicRequests {
             self.node.metrics.quorum.replays.inc();
         }
 
+        // A cache remembers only the writes that have changed the key, and only until it evicts the key.
+        let is_recorded = is_linearizable && options.idempotency_key.is_some() && applied.is_recorded_rejection();
+        let internal_cause = is_recorded.then_some(InternalCause::RecordedRejection);
         let explain = with_trace_id(options.trace, explain);
-        request.into_answer(applied, counted, explain, self.node.estimated_time())
+        let answer = request.into_answer(applied, counted, explain, self.node.estimated_time());
+        answer.map_err(|error| Error { internal_cause, ..error })
     }
 }
 

@@ -456,6 +456,11 @@ pub(super) const COMMON_RESPONSE_HEADERS: &[FieldSpec] = &[
     field("Quorate-Request-Id", ValueFormat::Text, "request ID, as it appears in the logs"),
     field("Quorate-Degraded", COUNT, "number of degraded members in this node's region, if there are any"),
     field("Quorate-Stalling", ValueFormat::OneOf(&["true"]), "this node's process keeps stalling; use another node"),
+    field(
+        "Quorate-Address",
+        ValueFormat::Text,
+        "on a failed write and on a batch, the node's own addresses. A client that dialled another may be behind a proxy",
+    ),
     field("Cache-Control", ValueFormat::OneOf(&["no-store"]), "responses must not be cached"),
     field("X-Content-Type-Options", ValueFormat::Text, "`nosniff`"),
     field("Content-Security-Policy", ValueFormat::Text, "a sandbox, so that stored HTML cannot call the API"),

@@ -40,6 +40,7 @@ mod lists;
 mod negotiation;
 pub mod openapi;
 mod option_headers;
+mod own_addresses;
 mod params;
 mod plain_schemas;
 mod problem;

@@ -3,6 +3,7 @@
 //! Nearly all requests are for objects, so they are matched by path prefix before axum, whose routing would add a tenth
 //! to the cost of a small read. Everything else goes to a [`Router`]. No path is handled by both.
 
+use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -21,6 +22,7 @@ use super::browsers::{self, AllowedOrigin};
 use super::console::{Console, Dispatch, ListenAddresses};
 use super::index::{Index, Port};
 use super::kv::{self, ObjectResponse, ShedRequest};
+use super::own_addresses::OwnAddresses;
 use crate::server::listener::connections::Connection;
 use crate::server::listener::response_budget::ResponseBudget;
 
@@ -43,6 +45,8 @@ pub struct Routes {
     console_port: Option<u16>,
     /// The host names in the node's addresses, or `None` if this listener answers under any name.
     own_names: Option<Arc<[String]>>,
+    /// `node.advertise_client`, if this is a node's client listener.
+    advertised: Option<Arc<str>>,
 }
 
 impl Routes {
@@ -76,6 +80,16 @@ impl Routes {
     /// Refuses requests under other host names than these and the allowed ones, for as long as the node has no tokens.
     pub(crate) fn restrict_hosts(&mut self, own_names: Arc<[String]>) {
         self.own_names = Some(own_names);
+    }
+
+    /// Sets the address under which the cluster knows this listener.
+    pub(crate) fn advertise(&mut self, address: &str) {
+        self.advertised = Some(address.into());
+    }
+
+    /// Returns the node's addresses, for a connection that has arrived at `local`.
+    pub(super) fn own_addresses(&self, local: Option<SocketAddr>) -> OwnAddresses<'_> {
+        OwnAddresses { local, advertised: self.advertised.as_deref() }
     }
 
     /// Returns the refusal of a request that has a foreign host name, or else the request.
@@ -148,6 +162,8 @@ impl Routes {
         if let Some(origin) = &origin {
             request.extensions_mut().insert(origin.clone());
         }
+        let may_write = self.serves_objects() && !request.method().is_safe();
+        let is_batch = may_write && request.uri().path() == "/v1/batch";
         let mut response = match (&self.objects, &self.index) {
             _ if origin.is_some() && request.method() == Method::OPTIONS => browsers::preflight().map(Either::Right),
             (Some(api), _) if kv::is_object_path(request.uri().path()) => {
@@ -167,6 +183,10 @@ impl Routes {
                 answer.map(Either::Right)
             }
         };
+        // A batch succeeds even if it refuses its operations.
+        if is_batch || may_write && !response.status().is_success() {
+            self.own_addresses(connection.local).add_to(response.headers_mut());
+        }
         if may_embed {
             browsers::allow_embedding(response.headers_mut());
         }
@@ -187,6 +207,7 @@ impl From<Router> for Routes {
             client: None,
             console_port: None,
             own_names: None,
+            advertised: None,
         }
     }
 }

@@ -6,6 +6,7 @@
 
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -69,9 +70,9 @@ struct Http {
 }
 
 impl Protocol for Http {
-    fn too_many_connections(&self) -> Vec<u8> {
+    fn too_many_connections(&self, local: Option<SocketAddr>) -> Vec<u8> {
         let refusal = Overloaded { detail: "too many connections", request_id: "", retry_after_ms: 1000 };
-        refusal.render(&self.env.entropy, true, false)
+        self.routes.own_addresses(local).add_to_rendered(refusal.render(&self.env.entropy, true, false))
     }
 
     fn response_budget(&self) -> Option<Arc<ResponseBudget>> {
@@ -114,7 +115,7 @@ impl Protocol for Http {
                 }
             });
             if drive(http.serve_connection(TokioIo::new(&mut io), service), &connection).await == Ending::StoppedIdle {
-                Box::pin(refuse_next_request(io, &connection, &env)).await;
+                Box::pin(refuse_next_request(io, &connection, routes, &env)).await;
             }
         }
     }
@@ -158,8 +159,9 @@ where
 
 /// Closes an idle connection with a refusal. A request may be on its way, and a bare close would leave its outcome unknown.
 /// A client that has sent none discards the connection.
-async fn refuse_next_request(io: impl Stream, connection: &Connection, env: &Env) {
+async fn refuse_next_request(io: impl Stream, connection: &Connection, routes: &Routes, env: &Env) {
     let refusal = Problem::from(Error::not_serving("this node is stopping")).into_last_response();
+    let refusal = routes.own_addresses(connection.local).add_to_rendered(refusal);
     let mut waker = None;
     let must_close = poll_fn(|cx| match connection.poll_signal(&mut waker, cx) {
         CloseSignal::Close => Poll::Ready(()),

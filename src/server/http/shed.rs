@@ -166,7 +166,7 @@ impl<Io> Shed<Io> {
 
     fn queue_rejection(&mut self, refused: &ShedRequest) {
         self.connection.record_rejection(self.clock.now());
-        self.text = refused.render();
+        self.text = self.routes.own_addresses(self.connection.local).add_to_rendered(refused.render());
         self.written = 0;
         self.connection.mark_idle();
         self.heads.restart();

@@ -67,12 +67,15 @@ pub trait Accept {
 
     /// Waits for a connection, and returns it with the client's address if that is known. Must be cancel safe.
     fn accept(&mut self) -> impl Future<Output = (Self::Io, Option<SocketAddr>)> + Send;
+
+    /// Returns this node's address on an accepted connection, if that is known.
+    fn local_address(&self, io: &Self::Io) -> Option<SocketAddr>;
 }
 
 /// A wire protocol that clients speak.
 pub(crate) trait Protocol {
-    /// Returns the reply to a connection that exceeds the limit.
-    fn too_many_connections(&self) -> Vec<u8>;
+    /// Returns the reply to a connection that exceeds the limit, and has arrived at the address `local`.
+    fn too_many_connections(&self, local: Option<SocketAddr>) -> Vec<u8>;
 
     /// Returns the budget that the protocol's responses count against. Stalled clients are disconnected sooner while it
     /// refuses responses.
@@ -110,11 +113,12 @@ pub(crate) async fn accept_loop(
             () = shutdown.cancelled() => break,
             accepted = listener.accept() => accepted,
         };
+        let local = listener.local_address(&io);
         let limits = limits.get();
         let Some(mut connection) = connections.open(limits.max_connections) else {
             metrics.http.connections_refused.inc();
             if refusing.len() < MAX_CONCURRENT_REJECTIONS {
-                let refusal = protocol.too_many_connections();
+                let refusal = protocol.too_many_connections(local);
                 let env = env.clone();
                 refusing.spawn(async move { respond_and_close(io, &refusal, &env).await });
             }
@@ -122,6 +126,7 @@ pub(crate) async fn accept_loop(
         };
         metrics.http.connections.inc();
         connection.remote = remote;
+        connection.local = local;
         let io = WriteTimeout::new(io, limits.head_time, Arc::clone(&env.clock), protocol.response_budget());
         // Boxed, because a future that is moved into another one and awaited there takes its space twice.
         let served = Box::pin(protocol.serve(io, Arc::new(connection), limits));

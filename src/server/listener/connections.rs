@@ -120,6 +120,7 @@ impl Connections {
         registry.open.insert(number, Arc::clone(&state));
         Some(Connection {
             remote: None,
+            local: None,
             all: Arc::clone(self),
             number,
             state,
@@ -154,6 +155,8 @@ impl Registry {
 pub(crate) struct Connection {
     /// The client's address, for the audit log.
     pub(crate) remote: Option<SocketAddr>,
+    /// The node's address on this connection.
+    pub(crate) local: Option<SocketAddr>,
     all: Arc<Connections>,
     number: u64,
     state: Arc<State>,

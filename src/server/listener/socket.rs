@@ -78,4 +78,8 @@ impl Accept for TcpSocket {
         let (stream, remote) = self.next_connection().await;
         (stream, Some(remote))
     }
+
+    fn local_address(&self, io: &TcpStream) -> Option<SocketAddr> {
+        io.local_addr().ok()
+    }
 }

@@ -53,6 +53,7 @@ impl Accept for TlsListener {
 
     async fn accept(&mut self) -> (Self::Io, Option<SocketAddr>) {
         let (stream, remote) = self.socket.next_connection().await;
+        let local = self.socket.local_address(&stream);
         let state = match &self.shared.security.policy().tls {
             Some(tls) => {
                 let acceptor = tls.client_acceptor.clone();
@@ -60,7 +61,11 @@ impl Accept for TlsListener {
             }
             None => State::Clear(stream),
         };
-        (MaybeTlsStream { state, remote, shared: Arc::clone(&self.shared) }, Some(remote))
+        (MaybeTlsStream { state, remote, local, shared: Arc::clone(&self.shared) }, Some(remote))
+    }
+
+    fn local_address(&self, io: &MaybeTlsStream) -> Option<SocketAddr> {
+        io.local
     }
 }
 
@@ -68,6 +73,7 @@ impl Accept for TlsListener {
 pub(crate) struct MaybeTlsStream {
     state: State,
     remote: SocketAddr,
+    local: Option<SocketAddr>,
     shared: Arc<Shared>,
 }
 

@@ -172,7 +172,7 @@ impl Server {
 }
 
 impl Protocol for Arc<Server> {
-    fn too_many_connections(&self) -> Vec<u8> {
+    fn too_many_connections(&self, _: Option<std::net::SocketAddr>) -> Vec<u8> {
         b"-ERR max number of clients reached\r\n".to_vec()
     }
 

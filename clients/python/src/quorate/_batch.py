@@ -14,9 +14,10 @@ from . import _wire as wire
 from ._bucket import BucketCore
 from ._codecs import encode_json
 from ._context_read import ContextRead
-from ._errors import LACKS_REPLICAS, ErrorCode, ErrorReason, Failure, RequestError, UnknownOutcomeError
+from ._errors import LACKS_REPLICAS, Doubt, ErrorCode, ErrorReason, Failure, RequestError, UnknownOutcomeError
 from ._operations import Operation
 from ._plan import Plan, Sleep, backoff
+from ._proxy import mark_if_unproven
 from ._results import ReadResult, WriteResult
 from ._wire import Document
 
@@ -151,9 +152,12 @@ def _send_with_retries(
     """Sends one request's operations, and again those that fail with a transient error."""
     timeout = wire.seconds("timeout", bucket.defaults.get("timeout", bucket.nodes.timeout))
     results: dict[int, BatchResult[T]] = {}
-    repeats = {index for index, document in part.items() if document.pop("repeat", False)}
     optional = {index for index, document in part.items() if document.pop("is_optional", False)}
     first_attempts = {index: at for index, document in part.items() if (at := document.pop("first_attempt_at", 0))}
+    repeats = {index: first_attempts.get(index) for index, document in part.items() if document.pop("repeat", False)}
+    doubts = dict.fromkeys(part, Doubt.NONE)
+    # The writes that carry their age.
+    aged = set(first_attempts)
     attempt, deadline = 0, time.monotonic() + timeout
     rate_limited = 0
     pending = part
@@ -161,22 +165,27 @@ def _send_with_retries(
     while True:
         documents = list(pending.values())
         sent_at = time.time()
-        oldest = min((first_attempts[index] for index in pending.keys() & first_attempts), default=None)
+        oldest = min((first_attempts[index] for index in pending.keys() & aged), default=None)
         time_left = max(deadline - time.monotonic(), 0.001)
         try:
-            replies, in_doubt, node = yield from _send(bucket, documents, headers, time_left, oldest)
+            replies, doubt, node = yield from _send(bucket, documents, headers, time_left, oldest)
         except RequestError as error:
-            replies, in_doubt, node = [error.args[0]] * len(documents), isinstance(error, UnknownOutcomeError), None
+            doubt = Doubt.ATTEMPT if isinstance(error, UnknownOutcomeError) else Doubt.NONE
+            replies, node = [error.args[0]] * len(documents), None
         for (index, document), reply in zip(pending.items(), replies, strict=True):
             retries.pop(index, None)
             if not isinstance(reply, Failure):
                 results[index] = reply
                 continue
-            if (in_doubt or reply.may_apply) and document["op"] != "get":
+            if document["op"] != "get":
+                doubts[index] = reply.doubt_after(max(doubts[index], doubt))
+            if doubts[index] is not Doubt.NONE:
                 first_attempts.setdefault(index, sent_at)
-            may_apply = in_doubt or reply.may_apply or isinstance(results.get(index), UnknownOutcomeError)
+            if doubts[index] is Doubt.ATTEMPT:
+                aged.add(index)
+            is_open_repeat = index in repeats and not reply.resolves_repeat(repeats[index])
             results[index] = reply.error(
-                may_apply=(may_apply or index in repeats) and document["op"] != "get",
+                may_apply=doubts[index] is not Doubt.NONE or is_open_repeat,
                 idempotency_key=document.get("idempotency_key"),
                 context=document.get("context"),
                 first_attempt_at=first_attempts.get(index),
@@ -214,7 +223,7 @@ def _send(
     headers: dict[str, str],
     timeout: float,
     first_attempt_at: float | None,
-) -> Plan[tuple[list[_Reply[T]], bool, int]]:
+) -> Plan[tuple[list[_Reply[T]], Doubt, int]]:
     def decode(response: httpx.Response) -> list[_Reply[T]]:
         replies: list[_Reply[T]] = []
         for document, sent, result in zip(documents, held, response.json()["results"], strict=True):
@@ -223,7 +232,8 @@ def _send(
             if result.get("floor"):
                 bucket.record(document, sent, result)
             if result.get("error"):
-                replies.append(wire.decode_problem(result["error"], explain=result.get("explain")))
+                failure = wire.decode_problem(result["error"], explain=result.get("explain"))
+                replies.append(mark_if_unproven(failure, result.get("status", 500), response))
             elif document["op"] in ("get", "patch"):
                 replies.append(wire.decode_read(document["key_b64"], result, bucket.codec))
             else:

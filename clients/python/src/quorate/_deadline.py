@@ -1,11 +1,17 @@
-"""Time limits on a whole exchange.
+"""Time limits on a whole exchange, and the end of one that exceeds them.
 
 httpx limits each read and write alone, so a peer that sends one byte at a time could hold a request for ever. The read
 timeout of a request is therefore also the limit from its start to the end of its response.
+
+Every connection closes with a reset. After an ordinary close, the kernel keeps sending a request that the client has
+abandoned, so it could arrive long after its retry.
 """
 
 import asyncio
+import socket
 import ssl
+import struct
+import sys
 import time
 from collections.abc import Iterable
 from contextvars import ContextVar
@@ -17,6 +23,7 @@ import httpx
 _deadline: ContextVar[float] = ContextVar("deadline")
 # A write gets the time that is left for each system call, so it is made in pieces that usually take one.
 _WRITE_BYTES = 16 * 1024
+_RESET_ON_CLOSE = [(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0))]
 _ERRORS: list[tuple[type[Exception], type[httpx.TransportError]]] = [
     (httpcore.ConnectTimeout, httpx.ConnectTimeout),
     (httpcore.TimeoutException, httpx.ReadTimeout),
@@ -80,6 +87,7 @@ class _Transport(httpx.BaseTransport):
             max_keepalive_connections=limits.max_keepalive_connections,
             keepalive_expiry=limits.keepalive_expiry,
             network_backend=_Backend(),
+            socket_options=_RESET_ON_CLOSE,
         )
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
@@ -107,6 +115,11 @@ class _Transport(httpx.BaseTransport):
 
 def blocking_client(verify: ssl.SSLContext, limits: httpx.Limits, trust_env: bool) -> httpx.Client:
     return httpx.Client(transport=_Transport(verify, limits), trust_env=trust_env)
+
+
+def async_client(verify: ssl.SSLContext, limits: httpx.Limits, trust_env: bool) -> httpx.AsyncClient:
+    transport = httpx.AsyncHTTPTransport(verify=verify, limits=limits, socket_options=_RESET_ON_CLOSE)
+    return httpx.AsyncClient(transport=transport, trust_env=trust_env)
 
 
 async def send_in_time(client: httpx.AsyncClient, request: httpx.Request) -> httpx.Response:

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
-from enum import StrEnum, auto
+from enum import IntEnum, StrEnum, auto
 from typing import Any
 
 from ._explain import Explain
@@ -116,6 +116,16 @@ _TRANSIENT = {
 }
 
 
+class Doubt(IntEnum):
+    """The reason why a write that has only failed so far may apply anyway."""
+
+    NONE = auto()
+    PROXY = auto()
+    """A proxy may have sent another copy. Nodes recognise that, so a retry needs no age, which a busy key refuses."""
+    ATTEMPT = auto()
+    """An attempt of the client's own may apply."""
+
+
 @dataclass(frozen=True)
 class Failure:
     """The failure of one attempt."""
@@ -128,6 +138,22 @@ class Failure:
     retry_after: float = 0
     condition: int | None = None
     explain: Explain | None = None
+    is_recorded: bool = False
+    """Whether the key has recorded this rejection under the idempotency key."""
+    is_unproven: bool = False
+    """Whether this refusal may be the answer to a proxy's repeat."""
+
+    def doubt_after(self, earlier: Doubt) -> Doubt:
+        """Returns the doubt about a write after this failure, given that from its earlier attempts."""
+        # The record, or the receipt of a transaction's failed condition, also keeps an earlier attempt from applying.
+        if self.is_recorded or self.condition is not None:
+            return Doubt.NONE
+        return Doubt.ATTEMPT if self.may_apply else max(earlier, Doubt.PROXY if self.is_unproven else Doubt.NONE)
+
+    def resolves_repeat(self, first_attempt_at: float | None) -> bool:
+        """Returns whether this failure of a repeat shows that the first call did not apply."""
+        # Without the age of the first call, the key cannot know whether it has forgotten that.
+        return self.condition is not None or (self.is_recorded and first_attempt_at is not None)
 
     def error(
         self, *, may_apply: bool, idempotency_key: str | None, context: str | None, first_attempt_at: float | None
@@ -232,11 +258,11 @@ class LockLostError(QuorateError):
 
 @contextmanager
 def unknown_if_repeat(options: Mapping[str, Any]) -> Iterator[None]:
-    """Keeps a failed repeat unknown. Only a transaction's failed condition shows that the first call did not apply."""
+    """Keeps a failed repeat unknown, unless its failure shows that the first call did not apply."""
     try:
         yield
     except NotAppliedError as error:
-        if options.get("repeat") and error.args[0].condition is None:
+        if options.get("repeat") and not error.args[0].resolves_repeat(options.get("first_attempt_at")):
             raise UnknownOutcomeError(
                 error.args[0], options["idempotency_key"], options.get("context"), options.get("first_attempt_at")
             ) from None

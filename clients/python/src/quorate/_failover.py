@@ -23,12 +23,12 @@ from typing import Any, TypedDict, TypeVar
 
 import httpx
 
-from ._errors import LACKS_REPLICAS, ErrorCode, Failure
+from ._errors import LACKS_REPLICAS, Doubt, ErrorCode, Failure
 from ._moment import Moment
 from ._operations import Duration, checked
 from ._plan import Plan, Reply, Send, Sleep, backoff
 from ._problems import CacheProblem
-from ._proxy import may_hide_write
+from ._proxy import mark_if_unproven
 from ._trace import InjectTrace, trace_headers
 from ._wire import Request, decode_failure, format_duration, seconds
 
@@ -105,8 +105,8 @@ class Nodes:
 
     def call_with_doubt(
         self, request: Request, decode: Callable[[httpx.Response], R], timeout: Duration | None
-    ) -> Plan[tuple[R, bool, int]]:
-        """Like `call`, but also returns whether an earlier attempt may have been applied, and which node replied."""
+    ) -> Plan[tuple[R, Doubt, int]]:
+        """Like `call`, but also returns the doubt that earlier attempts have left, and which node replied."""
         if request.writes and request.idempotency_key is None:
             request = replace(request, idempotency_key=uuid.uuid4().hex)
         if trace := trace_headers(self._inject_trace):
@@ -116,7 +116,7 @@ class Nodes:
         began = time.monotonic() - max(time.time() - first_attempt_at, 0)
         count, node = len(self._endpoints), self._preferred
         ready_at = {(node + offset) % count: 0.0 for offset in range(count)}
-        attempts, rate_limited, may_apply = 0, 0, False
+        attempts, rate_limited, doubt = 0, 0, Doubt.NONE
         reported: Failure | None = None
         while True:
             attempts += 1
@@ -125,19 +125,19 @@ class Nodes:
             limit = max(deadline - started, 0.001) / (2 if can_fail_over else 1)
             if request.is_optional:
                 limit = min(limit, max((deadline - began) / 5, _MIN_OPTIONAL_WAIT))
-            is_retry = may_apply or request.first_attempt_at
+            is_retry = doubt is Doubt.ATTEMPT or request.first_attempt_at
             retry_age = Moment(began, first_attempt_at).elapsed() if is_retry else None
             reply = yield Send(self._build(node, request, limit, retry_age))
             if isinstance(reply, httpx.Response) and (reply.is_success or (request.wait and reply.status_code == 304)):
                 try:
-                    return decode(reply), may_apply, node
+                    return decode(reply), doubt, node
                 except (ValueError, LookupError, TypeError, AttributeError) as error:
                     detail = f"{self._endpoints[node]} sent a malformed response ({error!r}); is it a Quorate node?"
                     failure = Failure(ErrorCode.UNEXPECTED, detail, may_apply=True)
             else:
-                failure = self._failure(node, request, reply)
-            # The receipt of a transaction's failed condition also keeps an earlier attempt from applying.
-            may_apply = request.writes and failure.condition is None and (may_apply or failure.may_apply)
+                failure = self._failure(node, reply)
+            if request.writes:
+                doubt = failure.doubt_after(doubt)
 
             # An endpoint that is down says less than a serving node's answer, of which it is often the cause.
             no_answer = (ErrorCode.UNREACHABLE, ErrorCode.NOT_SERVING)
@@ -162,7 +162,7 @@ class Nodes:
             is_last = attempts >= min(limit_of_attempts, self.max_attempts)
             if not failure.is_transient or is_last or max(now, ready_at[node]) >= deadline:
                 raise reported.error(
-                    may_apply=may_apply,
+                    may_apply=doubt is not Doubt.NONE,
                     idempotency_key=request.idempotency_key,
                     context=request.headers.get("quorate-context"),
                     first_attempt_at=first_attempt_at,
@@ -202,9 +202,8 @@ class Nodes:
             extensions={"timeout": timeout.as_dict(), "time_limit": attempt_limit + wait_and_grace},
         )
 
-    def _failure(self, node: int, request: Request, reply: Reply) -> Failure:
+    def _failure(self, node: int, reply: Reply) -> Failure:
         if isinstance(reply, httpx.Response):
-            failure = decode_failure(reply)
-            return replace(failure, may_apply=True) if may_hide_write(request.method, reply) else failure
+            return mark_if_unproven(decode_failure(reply), reply.status_code, reply)
         was_sent = not isinstance(reply, httpx.ConnectError | httpx.ConnectTimeout)
         return Failure(ErrorCode.UNREACHABLE, f"no response from {self._endpoints[node]}: {reply!r}", was_sent)

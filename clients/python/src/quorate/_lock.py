@@ -121,7 +121,7 @@ class BaseLock:
                 version = yield from self._own_version(self._timeout)
             except NotAppliedError:
                 raise error from None
-            if version is None and error.code is not ErrorCode.PRECONDITION_FAILED:
+            if version is None:
                 raise
         if version is None:
             return False

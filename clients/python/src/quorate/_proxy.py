@@ -1,17 +1,29 @@
-"""Allowances for a reverse proxy between the client and a node."""
+"""Allowances for a reverse proxy between the client and a node.
+
+A proxy may send a write again when the reply is lost, and need not show itself in a header. A node that cannot serve
+the repeat refuses it without looking for the first copy. Such a refusal therefore proves nothing, unless the response
+shows that the request was sent once.
+"""
+
+from dataclasses import replace
 
 import httpx
 
+from ._errors import ErrorCode, Failure
 
-def may_hide_write(method: str, response: httpx.Response) -> bool:
-    """Returns whether a refusal may be the answer to a proxy's repeat of a write that another node has applied.
 
-    A proxy may send a PUT or DELETE again when the reply is lost. A node that is unavailable refuses the repeat without
-    looking for the first attempt. Nodes send neither `Server` nor `Via`.
-    """
-    headers, status = response.headers, response.status_code
-    may_repeat = ("server" in headers or "via" in headers) and headers.get("quorate-proxy") != "no-repeats"
-    return may_repeat and method in ("PUT", "DELETE") and (status >= 500 or status == 429)
+def _is_sent_once(response: httpx.Response) -> bool:
+    url = response.request.url
+    host = f"[{url.host}]" if ":" in url.host else url.host
+    dialled = f"{host}:{url.port or (443 if url.scheme == 'https' else 80)}"
+    own = response.headers.get("quorate-address", "").lower().replace(" ", "").split(",")
+    return dialled in own or response.headers.get("quorate-proxy") == "no-repeats"
+
+
+def mark_if_unproven(failure: Failure, status: int, response: httpx.Response) -> Failure:
+    """Marks a failure that may be the answer to a proxy's repeat. In a batch, `status` is that of the operation."""
+    lacks_service = status >= 500 or status in (408, 429) or failure.code is ErrorCode.IDEMPOTENCY_IN_FLIGHT
+    return replace(failure, is_unproven=True) if lacks_service and not _is_sent_once(response) else failure
 
 
 def advice(status: int) -> str:

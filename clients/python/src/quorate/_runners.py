@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 import httpx
 
-from ._deadline import blocking_client, send_in_time
+from ._deadline import async_client, blocking_client, send_in_time
 from ._plan import Call, Plan, Reply, Send, Sleep, Spawn
 from ._process import PerProcess
 from ._trace import background_context
@@ -94,7 +94,7 @@ class BlockingRunner:
 
 class AsyncRunner:
     def __init__(self, httpx_options: dict[str, Any]) -> None:
-        self._pool = PerProcess(partial(httpx.AsyncClient, **httpx_options))
+        self._pool = PerProcess(partial(async_client, **httpx_options))
         self._tasks: PerProcess[set[asyncio.Task[None]]] = PerProcess(set)
         self._is_closed = False
 

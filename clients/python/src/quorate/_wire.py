@@ -231,6 +231,7 @@ def decode_problem(problem: Document, retry_after: float = 0, explain: Any = Non
         retry_after=(problem.get("retry_after_ms") or 0) / 1000 or retry_after,
         condition=problem.get("condition"),
         explain=decode_explain(problem.get("explain") or explain),
+        is_recorded=problem.get("recorded") is True,
     )
 
 

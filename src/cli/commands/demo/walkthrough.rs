@@ -97,7 +97,8 @@ pub(super) struct Walkthrough<'a> {
 
 impl<'a> Walkthrough<'a> {
     pub(super) fn new(cluster: &'a mut DemoCluster, env: Env) -> Result<Self, Failure> {
-        let http = crate::client::builder::plain_http_builder().no_proxy().timeout(Duration::from_secs(10)).build();
+        // Loading the system's CAs is slow, and fails on a machine that has none.
+        let http = reqwest::Client::builder().tls_certs_only([]).no_proxy().timeout(Duration::from_secs(10)).build();
         let http = http.map_err(|error| Failure::general(format!("cannot create an HTTP client: {error}"), ""))?;
         Ok(Self { cluster, http, env, paint: OutputStyle::stdout(), chapter: 0 })
     }

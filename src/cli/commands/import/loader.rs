@@ -166,7 +166,7 @@ impl Loader<'_> {
                 let retry_age = first_attempt.get().map(|first| now.since(first));
                 let request = WriteRequest { retry_age, ..request.clone() };
                 let written = Box::pin(self.client.submit(request)).await;
-                if written.as_ref().is_err_and(|error| error.outcome != Outcome::NotApplied) {
+                if written.as_ref().is_err_and(|error| !error.was_refused()) {
                     first_attempt.set(first_attempt.get().or(Some(now)));
                 }
                 written
@@ -296,7 +296,7 @@ impl PendingRow {
         }
         if self.row.updates.is_empty() {
             self.step = Step::Read;
-        } else if error.outcome != Outcome::NotApplied {
+        } else if !error.was_refused() {
             self.first_attempt.get_or_insert(sent_at);
         }
     }

@@ -160,6 +160,15 @@ pub(crate) fn client_config(ca_file: &Path) -> Result<ClientConfig, FileError> {
     Ok(builder.map_err(|error| FileError::new(ca_file, error))?.with_root_certificates(roots).with_no_client_auth())
 }
 
+/// Returns a client's configuration that trusts the system's CAs.
+#[cfg(feature = "client")]
+pub(crate) fn system_client_config() -> Result<ClientConfig, rustls::Error> {
+    use rustls_platform_verifier::BuilderVerifierExt;
+
+    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
+    Ok(builder.with_platform_verifier()?.with_no_client_auth())
+}
+
 /// Returns the name that the certificate at a `host:port` address must have.
 pub(crate) fn server_name(address: &str) -> Result<ServerName<'static>, TlsError> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
