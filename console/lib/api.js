@@ -73,7 +73,14 @@ export async function request(method, path, { query = {}, headers = {}, body, js
   }
   const document = response.headers.get('Content-Type')?.includes('json') ? parse(text) : null;
   if (response.ok) return document;
-  throw new ApiError({ title: 'Request failed', detail: `HTTP ${response.status}`, ...document, status: response.status });
+  const problem = { title: 'Request failed', detail: `HTTP ${response.status}`, ...document, status: response.status };
+  throw method !== 'GET' && path.startsWith('v1/') ? writeError(problem) : new ApiError(problem);
+}
+
+/** A browser repeats a request whose connection breaks, so a node that cannot serve may have refused only the second copy. */
+export function writeError(problem) {
+  const lacksService = problem.status >= 500 || problem.status === 429 || problem.code === 'idempotency_in_flight';
+  return new ApiError(lacksService ? { ...problem, outcome: 'unknown' } : problem);
 }
 
 export const get = (path, query, via) => request('GET', path, { query, via });

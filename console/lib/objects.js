@@ -1,6 +1,6 @@
 // Reads and writes of objects. An object's ID is `{ bucket, key_b64 }`, because a key can be any bytes.
 
-import { ApiError, get, request } from './api.js';
+import { get, request, writeError } from './api.js';
 
 const ENVELOPE = { Accept: 'application/vnd.quorate.object+json' };
 
@@ -54,9 +54,11 @@ export function sendObject(method, { bucket, key_b64 }, { query, headers, ...res
 export async function replace(id, settings, read, operation) {
   const isAtomic = settings.mode === 'linearizable' || (settings.role === 'cache' && !hasSource(settings));
   const condition = read.siblings.length ? { if_match: `"${read.etag}"` } : { if_none_match: '*' };
-  const ops = [{ ...id, ...operation, ...(isAtomic ? condition : { context: read.context }) }];
+  // With a key, a copy that the browser repeats does not conflict with the first.
+  const idempotency_key = crypto.getRandomValues(new Uint32Array(4)).join('-');
+  const ops = [{ ...id, ...operation, idempotency_key, ...(isAtomic ? condition : { context: read.context }) }];
   const [{ status, outcome, error }] = (await request('POST', 'v1/batch', { json: { ops } })).results;
-  if (error) throw new ApiError({ ...error, status, outcome });
+  if (error) throw writeError({ ...error, status, outcome });
 }
 
 /** Applies a JSON change to a counter, set or map. A removal covers only what was `read`. */

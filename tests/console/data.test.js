@@ -182,6 +182,26 @@ describe('the data page', () => {
 
   const addKey = (page) => page.getByRole('link', { name: 'Add a key' }).click();
 
+  test('a write that the browser may have sent twice is not reported as refused', async (page) => {
+    const statuses = [];
+    await page.route('**/v1/batch', async (route) => {
+      // The first copy applies, the second is recognised, and a node that is stopping refuses the third.
+      const responses = [await route.fetch(), await route.fetch()];
+      for (const response of responses) statuses.push((await response.json()).results[0].status);
+      const error = { title: 'Not serving', detail: 'this node is stopping' };
+      await route.fulfill({ response: responses[1], json: { results: [{ status: 503, outcome: 'not_applied', error }] } });
+    });
+    await cluster.run('bucket', 'set', 'repeated', 'mode=linearizable');
+    await visit(page, { bucket: 'repeated' });
+    await see(page.getByRole('heading'), 'repeated');
+    await addKey(page);
+    await fill(page, 'Name', 'k');
+    await fill(page, 'Value', '7');
+    await click(page, 'Save');
+    await see(page, 'The outcome is unknown');
+    assert.deepEqual([statuses, await stored('repeated/k')], [[204, 204], '7']);
+  });
+
   test('a key is added to every kind of bucket', async (page) => {
     const key = '<u>a/b &c';
     for (const setting of ['mode=siblings', 'mode=lww', 'mode=linearizable', 'role=cache', 'mode=counter']) {
