@@ -290,6 +290,39 @@ def an_increment_can_set_the_expiry_only_on_creation(case: Case) -> None:
 # Round trips
 
 
+@scenario("round trips", basic=True, call={}, count=1)
+@scenario("round trips", call={"w": "all"}, count=1)
+@scenario("round trips", bucket={"r": "local_quorum", "w": "local_quorum"}, call={}, count=1)
+@scenario("round trips", call={"w": "each_quorum"}, count=1)
+@scenario("round trips", bucket={"r": "all"}, call={}, count=2)
+@scenario("round trips", bucket={"r": "three", "w": "three"}, call={}, count=2)
+@scenario("round trips", bucket={"sloppy": True}, call={}, count=2)
+@scenario("round trips", bucket={"blind_writes": "reject"}, call={}, count=2)
+def a_put_or_delete_is_one_request_if_its_level_overlaps_itself(case: Case, call: dict[str, Any], count: int) -> None:
+    def record(request: Request) -> httpx.Response:
+        # A retry of a request that a busy node has refused does not count.
+        response = request.send()
+        if not request.path.startswith("/v1/buckets") and response.is_success:
+            requests.append(request)
+        return response
+
+    batches = {"rust": ["batch_put"], "cli": []}.get(case.client, ["batch_put", "batch_delete"])
+    with case.proxy(record) as proxied:
+        for op in ["put", "delete", *batches]:
+            requests: list[Request] = []
+            case.near.put("a", w="all")
+            getattr(proxied, op)("b", **call)
+            equal([op, len(requests), case.values()], [op, count, [["b"]] if "put" in op else []])
+
+
+@scenario("round trips", WITH_CALL_OPTIONS, alone=True)
+def a_put_reads_again_once_its_bucket_rejects_blind_writes(case: Case) -> None:
+    case.near.put("a")
+    case.nodes.configure(case.bucket, {"blind_writes": "reject"})
+    case.near.put("b")
+    equal(case.values(), [["b"]])
+
+
 @scenario("round trips", basic=True, handle={})
 @scenario("round trips", LIBRARIES, bucket={"mode": "lww"}, handle={"one_round_trip": True})
 def a_first_attempt_needs_no_read_on_its_node(case: Case, handle: dict[str, Any]) -> None:
@@ -356,9 +389,11 @@ def the_refusal_of_a_transaction_is_not_final_behind_a_proxy(case: Case) -> None
         headers = httpx.Headers({**request.headers, "quorate-member": "0" * 32})
         return replace(request, headers=headers).send()
 
+    # A bucket's first transaction waits for a layout change, so it could end unknown by a timeout.
+    case.near.transact("b")
     with case.proxy(lose_reply_and_repeat) as proxied, fails("unknown"):
         proxied.with_options(timeout=8).transact("a")
-    until(lambda: case.values() == [["a"]])
+    equal(case.values(), [["a"]])
 
 
 @scenario("outcomes", bucket=LINEARIZABLE, cut=True)

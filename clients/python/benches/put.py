@@ -52,6 +52,7 @@ def cases(endpoint: str) -> list[Case]:
 
     return [
         Case("Default bucket, with a context", raw("default", sends_context=True), with_context),
+        # The client sends one PUT with `overwrite=true`, so its raw twin is a PUT that overwrites too.
         Case("Default bucket", raw("overwrite"), lambda key, _: default.put(key, VALUE).context),
         Case("`lww`, with `one_round_trip`", raw("lww"), lambda key, _: fast.put(key, VALUE).context),
         Case("`lww`", raw("lww"), lambda key, _: lww.put(key, VALUE).context),

@@ -40,6 +40,10 @@ def proxy(respond, headers=(("quorate-proxy", "no-repeats"),)):
     requests = []
 
     class Handler(BaseHTTPRequestHandler):
+        def handle(self):
+            with suppress(ConnectionError):  # The client may have given up.
+                super().handle()
+
         def serve(self):
             body = self.rfile.read(int(self.headers.get("content-length", 0)))
             request = Seen(self.command, self.path, httpx.Headers(self.headers.items()), body)
@@ -48,9 +52,8 @@ def proxy(respond, headers=(("quorate-proxy", "no-repeats"),)):
                 self.send_response_only(response.status_code)
                 for name, value in [*response.headers.items(), *headers, ("connection", "close")]:
                     self.send_header(name, value)
-                with suppress(ConnectionError):  # The client may have given up.
-                    self.end_headers()
-                    self.wfile.write(response.content)
+                self.end_headers()
+                self.wfile.write(response.content)
 
         do_GET = do_PUT = do_PATCH = do_POST = do_DELETE = serve  # noqa: N815
 

@@ -184,7 +184,7 @@ def test_a_batch_returns_the_error_of_each_operation(client, key):
         (lambda client: client.bucket("b").put("k", b"", ttl=0), "ttl must be"),
         (lambda client: client.bucket("b").put("k", b"", meta={"Upper": "v"}), "lower-case"),
         (lambda client: client.bucket("b").put("k", b"", meta={"a": "x\r\ny"}), "control characters"),
-        (lambda client: client.bucket("b").put("k", b"", idempotency_key="1"), "needs a context"),
+        (lambda client: client.bucket("b").put("k", b"", w=1, idempotency_key="1"), "needs a context"),
         (lambda client: client.bucket("b").patch("k", add="ada"), "not one string"),
         (lambda client: client.bucket("b").increment("k", None), "must be an int, got None"),
         (lambda client: client.bucket("b").increment("k", float("nan")), "must be an int, got nan"),

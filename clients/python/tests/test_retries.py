@@ -122,6 +122,24 @@ def test_an_unknown_outcome_is_resolved_with_its_retry_options(cluster, client, 
     assert client.bucket(name).put(key, b"v", **options).replayed
 
 
+def test_the_repeat_of_a_put_that_never_arrived_replaces_the_old_value(cluster, client, key):
+    def respond(request):
+        return request.forward(cluster.endpoints[0]) if request.method == "GET" else None
+
+    bucket = client.bucket("plain")
+    bucket.put(key, b"old", w="all")
+    with (
+        proxy(respond) as (url, requests),
+        Client(url, timeout=60, max_attempts=1) as lossy,
+        pytest.raises(UnknownOutcomeError) as unknown,
+    ):
+        lossy.bucket("plain").put(key, b"new")
+    assert requests[-1].headers["quorate-attempt"] == "first"
+    with Client(cluster.endpoints, timeout=60) as restarted:
+        restarted.bucket("plain").put(key, b"new", **unknown.value.retry_options)
+    assert bucket.get(key).values == [b"new"]
+
+
 def test_a_failed_repeat_stays_unknown(cluster):
     options = {"idempotency_key": "1", "repeat": True}
     with Client(cluster.unused_endpoint, max_attempts=1) as client:

@@ -81,6 +81,7 @@ export async function batch<T>(
       if (result instanceof UnknownOutcomeError) unknown.set(document.key_b64, result.code);
     }
   }
+  items.forEach(({ result }, index) => core.dropOutdatedSettings(operations[index]!, result));
   return items.map((item) => item.result!);
 }
 

@@ -22,6 +22,10 @@ export function implies(strong: Level, weak: Level): boolean {
   return (count(weak) ?? Infinity) <= (count(strong) ?? 1);
 }
 
+/** Returns whether two writes at a level always share a replica, so that the later one's coordinator sees both. */
+export const overlapsItself = (level: Level): boolean =>
+  level === 'quorum' || level === 'all' || level === 'local_quorum' || level === 'each_quorum';
+
 /** Returns whether a write is a touch, or a put that keeps the expiry. Its coordinator must have the current value. */
 export const usesExpiry = (write: Document): boolean => !!write.touch || (write.op === 'put' && !!write.keep_ttl);
 

@@ -3,7 +3,7 @@
 import type { CacheState } from './cache-state.js';
 import { CALL, pick } from './checks.js';
 import type { Codec } from './codecs.js';
-import { ContextRead, implies, usesExpiry } from './context-read.js';
+import { ContextRead, implies, overlapsItself, usesExpiry } from './context-read.js';
 import {
   decodeRead,
   decodeWrite,
@@ -33,8 +33,11 @@ export interface Settings {
   /** The default level of reads. In a cache, one replica answers at any level. */
   r: Level;
   w: Level;
+  sloppy: boolean;
   /** Whether a write without a context would become a sibling or be rejected. */
   needsContext: boolean;
+  /** Whether a put needs `overwrite` to replace values without a context, and may have it. */
+  canOverwrite: boolean;
   /** Whether a write without a context replaces only the versions that its replicas have. */
   replacesOnlySeen: boolean;
   /** Set only in a linearizable bucket. */
@@ -50,10 +53,13 @@ export interface Settings {
 export function decodeSettings({ body }: Reply): Settings {
   const view = JSON.parse(body) as Record<string, string>;
   const { r, w, mode, role, blind_writes: policy, max_clock_drift: drift } = view;
+  const addsSibling = policy === 'sibling' && mode === 'siblings';
   return {
     r: role === 'cache' ? 'one' : (required('r', r) as Level),
     w: required('w', w) as Level,
-    needsContext: role !== 'cache' && (policy === 'reject' || (policy === 'sibling' && mode === 'siblings')),
+    sloppy: !!view.sloppy,
+    needsContext: role !== 'cache' && (addsSibling || policy === 'reject'),
+    canOverwrite: role !== 'cache' && addsSibling,
     replacesOnlySeen: role !== 'cache' && mode !== 'lww' && mode !== 'linearizable',
     maxClockDriftMs: mode === 'linearizable' ? parseDuration(required('max_clock_drift', drift)) : undefined,
     isCache: role === 'cache',
@@ -208,13 +214,18 @@ export class Core<T> {
     );
   }
 
-  /** Returns the reads that a write needs in order to replace the current values, if it needs any. */
+  /** Returns the reads that a write needs in order to replace the current values, or makes it an overwrite. */
   async contextRead(operation: Operation<T>, write: Document, options: CallOptions): Promise<ContextRead | undefined> {
     const removes = write.op === 'delete' || !!write.remove || !!write.clear;
     const hasCondition = write.context || write.if_match || write.if_none_match;
     const replaces = (removes || write.op === 'put' || write.set) && !hasCondition;
-    const skipsRead = operation.op !== 'get' && (operation.blind || operation.repeat);
-    if (skipsRead || !(replaces || usesExpiry(write))) return undefined;
+    if (operation.op === 'get' || operation.blind || !(replaces || usesExpiry(write))) return undefined;
+    if (operation.repeat) {
+      // The first call had no context either. So it was an overwrite, unless it could not read at `any`.
+      const w = write.w ?? this.settingsByBucket.get(this.name)?.w;
+      if (replaces && write.op === 'put' && w !== 'any') write.overwrite = true;
+      return undefined;
+    }
     const settings = await this.settings(options);
     const w = write.w ?? settings.w;
     const readLevel = operation.r ?? this.defaults.r ?? settings.r;
@@ -222,7 +233,11 @@ export class Core<T> {
     // A removal or an expiry that misses a version is wrong, so only the call itself can accept that.
     const asksForLess = 'w' in operation && operation.w !== undefined && operation.r === undefined;
     const mayMiss = asksForLess || !(removes || usesExpiry(write));
-    if (!(replaces && settings.needsContext)) {
+    // The fallbacks of a sloppy quorum may have none of the values.
+    const hasOverlap = overlapsItself(w) && !(write.sloppy ?? settings.sloppy);
+    const overwrites = replaces && write.op !== 'patch' && settings.canOverwrite && hasOverlap;
+    if (overwrites && write.op === 'put') write.overwrite = true;
+    if (overwrites || !(replaces && settings.needsContext)) {
       const needsFloor = usesExpiry(write) || ((removes || write.op === 'put') && settings.replacesOnlySeen);
       return needsFloor && r !== undefined ? new ContextRead(write, r, undefined, mayMiss) : undefined;
     }
@@ -259,7 +274,26 @@ export class Core<T> {
     return send();
   }
 
-  private async sendWithContext<R>(
+  /** Returns whether a write has failed because the bucket has begun to reject writes without a context. */
+  dropOutdatedSettings(operation: Operation<T>, result: unknown): boolean {
+    const isRejected = result instanceof NotAppliedError && result.code === 'context_required';
+    if (!isRejected || operation.op === 'get' || operation.blind) return false;
+    this.settingsByBucket.delete(this.name);
+    return true;
+  }
+
+  private sendWithContext<R>(
+    step: Operation<T> & CallOptions,
+    document: Document,
+    decode: (result: WireResult, keyB64: string) => R,
+  ): Promise<R> {
+    return this.readAndSend(step, { ...document }, decode).catch((error: unknown) => {
+      if (!this.dropOutdatedSettings(step, error)) throw error;
+      return this.readAndSend(step, document, decode);
+    });
+  }
+
+  private async readAndSend<R>(
     step: Operation<T> & CallOptions,
     document: Document,
     decode: (result: WireResult, keyB64: string) => R,

@@ -27,6 +27,7 @@ export interface Document extends Patch {
   keep_ttl?: true;
   touch?: true;
   one_round_trip?: true;
+  overwrite?: true;
   context?: string;
   floor?: string;
   if_match?: string;
@@ -144,7 +145,7 @@ export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, def
 
 export function objectRequest(bucket: string, document: Document): Request {
   const { op, key_b64, r, w, sloppy, durable, repair, ttl, expires_at, if_match, value_b64 } = document;
-  const { keep_ttl, touch, one_round_trip } = document;
+  const { keep_ttl, touch, one_round_trip, overwrite } = document;
   const headers: Request['headers'] = {
     'quorate-context': document.context,
     'quorate-floor': document.floor,
@@ -154,7 +155,7 @@ export function objectRequest(bucket: string, document: Document): Request {
     'quorate-lease': document.lease,
     'quorate-role': document.role,
     'quorate-inherit': document.inherit,
-    ...(document.context && document.idempotency_key === undefined && FIRST_ATTEMPT),
+    ...(op !== 'get' && document.idempotency_key === undefined && FIRST_ATTEMPT),
   };
   for (const [name, value] of Object.entries(document.meta ?? {})) headers[`quorate-meta-${name}`] = value;
   const value = value_b64 === undefined ? undefined : fromBase64(value_b64);
@@ -162,7 +163,7 @@ export function objectRequest(bucket: string, document: Document): Request {
     method: op.toUpperCase(),
     // A key in the path would be subject to URL normalisation, such as the removal of `..`.
     path: `/v1/kv/${bucket}`,
-    query: { key_b64, r, w, sloppy, durable, repair, ttl, expires_at, keep_ttl, touch, one_round_trip },
+    query: { key_b64, r, w, sloppy, durable, repair, ttl, expires_at, keep_ttl, touch, one_round_trip, overwrite },
     headers,
     body: op === 'patch' ? formatJson(pick(document, PATCH_PARTS)) : value,
     writes: op !== 'get',

@@ -279,6 +279,16 @@ test('a refusal is never final in a browser, which repeats requests itself', asy
   await failure(blindPut(client), UnknownOutcomeError).finally(() => Reflect.deleteProperty(globalThis, 'document'));
 });
 
+test('the repeat of a put that never arrived replaces the old value', async () => {
+  const [bucket, key] = [client.bucket('plain', text), randomUUID()];
+  await bucket.put(key, 'old', { w: 'all' });
+  const lossy = intercept(({ method, forward }) => (method === 'GET' ? forward() : undefined), { maxAttempts: 1 });
+  const { retryOptions } = await failure(lossy.client.bucket('plain', text).put(key, 'new'), UnknownOutcomeError);
+  assert.equal(lossy.requests.at(-1)?.headers.get('quorate-attempt'), 'first');
+  await new Client(cluster.endpoints, { timeoutMs: 60_000 }).bucket('plain', text).put(key, 'new', retryOptions);
+  assert.deepEqual((await bucket.get(key)).values, ['new']);
+});
+
 test('a recorded rejection resolves a repeat that has its age', async () => {
   const [bucket, key] = [client.bucket('atomic', text), randomUUID()];
   await bucket.put(key, 'no number');

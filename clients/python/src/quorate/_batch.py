@@ -66,6 +66,7 @@ def batch(bucket: BucketCore[T], operations: Iterable[Operation[T]]) -> Plan[lis
         for part in _split(ready):
             for index, result in (yield from _read_and_send(bucket, part, reads)).items():
                 results[index] = result
+                bucket.drop_outdated_settings(operations[index], result)
                 if isinstance(result, UnknownOutcomeError):
                     unknown[documents[index]["key_b64"]] = result.code
     return [results[index] for index in range(len(documents))]

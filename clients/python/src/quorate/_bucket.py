@@ -11,7 +11,7 @@ import httpx
 from . import _wire as wire
 from ._cache_state import CacheState
 from ._codecs import Codec
-from ._context_read import ContextRead, implies, uses_expiry
+from ._context_read import ContextRead, implies, overlaps_itself, uses_expiry
 from ._errors import ConditionFailedError, ErrorCode, NotAppliedError, unknown_if_repeat
 from ._failover import Nodes
 from ._moment import Moment
@@ -38,8 +38,11 @@ class Settings:
     r: str
     """The default level of reads. In a cache, one replica answers at any level."""
     w: str
+    sloppy: bool
     needs_context: bool
     """Whether a write without a context would become a sibling or be rejected."""
+    can_overwrite: bool
+    """Whether a put needs `overwrite` to replace values without a context, and may have it."""
     replaces_only_seen: bool
     """Whether a write without a context replaces only the versions that its replicas have."""
     max_clock_drift: float | None
@@ -55,7 +58,7 @@ class Settings:
     def decode(cls, response: httpx.Response) -> Self:
         body = response.json()
         policy, drift = body["blind_writes"], body.get("max_clock_drift")
-        needs_context = policy == "reject" or (policy == "sibling" and body["mode"] == "siblings")
+        adds_sibling = policy == "sibling" and body["mode"] == "siblings"
         drift = wire.parse_duration(drift) if body["mode"] == "linearizable" else None
         is_cache = body["role"] == "cache"
         negative_ttl = min(wire.parse_duration(body.get(name) or "") for name in ("negative_ttl", "ttl"))
@@ -63,7 +66,9 @@ class Settings:
         return cls(
             r=r,
             w=body["w"],
-            needs_context=needs_context and not is_cache,
+            sloppy=bool(body.get("sloppy")),
+            needs_context=(adds_sibling or policy == "reject") and not is_cache,
+            can_overwrite=adds_sibling and not is_cache,
             replaces_only_seen=not is_cache and body["mode"] not in ("lww", "linearizable"),
             max_clock_drift=drift,
             is_cache=is_cache,
@@ -202,12 +207,17 @@ class BucketCore(Generic[T]):
         return (yield from self.nodes.call(request, decode_response, document.get("timeout")))
 
     def context_read(self, operation: Operation[T], write: Document) -> Plan[ContextRead | None]:
-        """Returns the reads that a write needs in order to replace the current values, if it needs any."""
+        """Returns the reads that a write needs in order to replace the current values, or makes it an overwrite."""
         removes = write["op"] == "delete" or bool(write.keys() & {"remove", "clear"})
         replaces = removes or write["op"] == "put" or "set" in write
         replaces = replaces and not write.keys() & {"context", "if_match", "if_none_match"}
-        skips_read = write.pop("blind", False) or write.get("repeat")
-        if skips_read or not (replaces or uses_expiry(write)):
+        if write.pop("blind", False) or not (replaces or uses_expiry(write)):
+            return None
+        if write.get("repeat"):
+            # The first call had no context either. So it was an overwrite, unless it could not read at `any`.
+            known = self.settings_by_bucket.get(self.name)
+            if replaces and write["op"] == "put" and write.get("w", known and known.w) != "any":
+                write["overwrite"] = True
             return None
         settings = yield from self.settings(write.get("timeout"))
         w = write.get("w", settings.w)
@@ -216,7 +226,12 @@ class BucketCore(Generic[T]):
             r = None
         # A removal or an expiry that misses a version is wrong, so only the call itself can accept that.
         may_miss = not (removes or uses_expiry(write)) or ("w" in operation.options and "r" not in operation.options)
-        if not (replaces and settings.needs_context):
+        # The fallbacks of a sloppy quorum may have none of the values.
+        has_overlap = overlaps_itself(w) and not write.get("sloppy", settings.sloppy)
+        overwrites = replaces and write["op"] != "patch" and settings.can_overwrite and has_overlap
+        if overwrites and write["op"] == "put":
+            write["overwrite"] = True
+        if overwrites or not (replaces and settings.needs_context):
             needs_floor = uses_expiry(write) or ((removes or write["op"] == "put") and settings.replaces_only_seen)
             return ContextRead(write, r, None, may_miss) if needs_floor and r is not None else None
         if "idempotency_key" in write:
@@ -242,9 +257,25 @@ class BucketCore(Generic[T]):
         yield from restore()
         return (yield from self._send_with_context(operation, document, decode))
 
+    def drop_outdated_settings(self, operation: Operation[T], result: object) -> bool:
+        """Returns whether a write has failed because the bucket has begun to reject writes without a context."""
+        is_rejected = isinstance(result, NotAppliedError) and result.code is ErrorCode.CONTEXT_REQUIRED
+        if not is_rejected or operation.options.get("blind"):
+            return False
+        self.settings_by_bucket.pop(self.name, None)
+        return True
+
     def _send_with_context(
         self, operation: Operation[T], document: Document, decode: Callable[[Document], R]
     ) -> Plan[R]:
+        try:
+            return (yield from self._read_and_send(operation, dict(document), decode))
+        except NotAppliedError as error:
+            if not self.drop_outdated_settings(operation, error):
+                raise
+        return (yield from self._read_and_send(operation, document, decode))
+
+    def _read_and_send(self, operation: Operation[T], document: Document, decode: Callable[[Document], R]) -> Plan[R]:
         reads = yield from self.context_read(operation, document)
         core = self.session() if reads and reads.needs_session() and not self.floors else self
         while reads and (read := reads.next_read()):

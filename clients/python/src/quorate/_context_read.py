@@ -30,6 +30,11 @@ def implies(strong: Level | str, weak: Level | str) -> bool:
     return needed is not None and needed <= (_count(strong) or 1)
 
 
+def overlaps_itself(level: Level | str) -> bool:
+    """Returns whether two writes at a level always share a replica, so that the later one's coordinator sees both."""
+    return level in ("quorum", "all", "local_quorum", "each_quorum")
+
+
 def uses_expiry(write: Document) -> bool:
     """Returns whether a write is a touch or a put with `keep_ttl`, whose coordinator needs the current value."""
     return "touch" in write or (write["op"] == "put" and "keep_ttl" in write)

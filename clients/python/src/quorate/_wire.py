@@ -30,7 +30,7 @@ FIRST_ATTEMPT = {"quorate-attempt": "first"}
 _MAX_KEY_BYTES = 1024
 _PARAMETERS = ("key_b64", "r", "w", "sloppy", "durable", "ttl", "expires_at", "repair")
 # A document has one of these only if it is true, so other code can test for its name.
-_FLAGS = ("keep_ttl", "touch", "one_round_trip")
+_FLAGS = ("keep_ttl", "touch", "one_round_trip", "overwrite")
 _PATCH_PARTS = ("add", "remove", "set", "increment", "clear")
 _HEADERS = {
     "context": "quorate-context",
@@ -162,7 +162,7 @@ def object_request(bucket: str, document: Document) -> Request:
     request.query = {name: document[name] for name in _PARAMETERS + _FLAGS if name in document}
     request.headers = {header: document[name] for name, header in _HEADERS.items() if name in document}
     request.headers |= {f"quorate-meta-{name}": value for name, value in document.get("meta", {}).items()}
-    if "context" in document and request.idempotency_key is None:
+    if request.writes and request.idempotency_key is None:
         request.headers |= FIRST_ATTEMPT
     if etag := document.get("if_match"):
         request.headers["if-match"] = etag if etag == "*" else f'"{etag}"'
