@@ -241,7 +241,7 @@ fn first_attempt_that_arrives_after_its_retry_was_forgotten_is_not_applied() {
 }
 
 #[test]
-fn first_attempt_that_waited_for_a_paused_node_is_not_applied_after_its_retry_was_forgotten() {
+fn first_attempt_that_waited_for_a_paused_node_finds_its_retry() {
     let scenario = async |time: SimTime, bug| {
         let (world, [first, .., other]) = start(time, Kind::Lww, with_bug(bug)).await;
         world.cluster.pause(other);
@@ -253,8 +253,7 @@ fn first_attempt_that_waited_for_a_paused_node_is_not_applied_after_its_retry_wa
             world.cluster.resume(other);
         };
         let (result, ()) = tokio::join!(submit(&world, other, Kind::Lww.write(0)), meanwhile);
-        let is_refused = result.is_err_and(|error| error.outcome == Outcome::NotApplied);
-        is_refused && world.read(first, key()).await.unwrap() == OTHERS.to_string()
+        result == Ok(true) && world.read(first, key()).await.unwrap() == OTHERS.to_string()
     };
     assert_needs_rule("a pause", unstable::IGNORE_RETRY_AGE, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
 }
@@ -356,6 +355,7 @@ fn owner_that_was_cut_off_asks_for_the_requests_that_it_has_missed() {
             let scenario = async |time: SimTime, bug| {
                 let (world, [first, second, ..]) = start(time, kind, with_bug(bug)).await;
                 world.isolate(&[first]).await;
+                time.sleep(5 * SECOND).await;
                 submit(&world, second, kind.write(0).like_a_client()).await.unwrap();
                 write_others(&world, second, kind).await;
                 world.heal();
