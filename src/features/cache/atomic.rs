@@ -158,6 +158,16 @@ impl Cache {
             let max_wait = REVALIDATION_WAIT.min(deadline.since(self.env.clock.now()) / 8);
             Box::pin(self.revalidate(target, None, deadline, max_wait)).await;
         }
+        if let Some(request) = operation.idempotency.and(request_hash(operation))
+            && self.local_owners(target).any(|owner| owner != self.me && self.peers.may_have_missed_writes_of(owner))
+        {
+            // Another owner may have applied the request meanwhile (I-LATE).
+            let wait = REVALIDATION_WAIT.min(deadline.since(self.env.clock.now()) / 8);
+            let owners: Vec<_> = self.local_owners(target).collect();
+            if Box::pin(self.probe_for_write(target, owners, u64::MAX, request, wait)).await.has_request {
+                self.table.record_stored(request);
+            }
+        }
         let stored = || self.table.peek(target).and_then(|entry| entry_of(&entry.record));
         let is_heavy = matches!(operation.action, Action::Redis(_)) && operation.is_heavy(stored().as_ref());
         let is_hot = operation.can_share_run(operation)

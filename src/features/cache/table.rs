@@ -336,7 +336,7 @@ impl Table {
         now: Mono,
     ) -> bool {
         if let Some(&request) = record.requests.first().filter(|request| **request != NO_REQUEST) {
-            self.requests.record(LoggedRequest::new(request, KeyMemory::Cache, 0));
+            self.record_stored(request);
         }
         if self.has_newer(target, &record) {
             return true;
@@ -344,6 +344,10 @@ impl Table {
         stripe.invalidations += 1;
         stripe.grants.remove(&owned_key(target));
         self.set(target, &Entry::new(record, target.partition, validated, now), now)
+    }
+
+    pub(super) fn record_stored(&self, request: u64) {
+        self.requests.record(LoggedRequest::new(request, KeyMemory::Cache, 0));
     }
 
     /// Returns whether this node has stored a write, even if its key has since forgotten it or been evicted (I-LATE).

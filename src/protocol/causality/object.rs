@@ -333,10 +333,12 @@ impl Object {
         };
         merged.context.join(&other.context);
         merged.recent.join(&other.recent);
-        merged.apply_rules(rules);
+        // A first attempt that was cut off may be among the requests that exceed the limit, so those are trimmed afterwards.
         if !rules.last_write_wins {
+            merged.recent.expire(merged.greatest_stamp().unwrap_or_default(), rules.idempotency_window);
             merged.merge_attempts([self, other]);
         }
+        merged.apply_rules(rules);
         invariant!("I-CONVERGE", merged.is_canonical() || !self.is_canonical() || !other.is_canonical());
         invariant!("I-DELETE", merged.context.covers_all(&self.context) && merged.context.covers_all(&other.context));
         (merged, clashes)

@@ -117,12 +117,15 @@ impl RecentRequests {
         other.0.iter().for_each(|recent| self.add(*recent));
     }
 
-    /// Removes requests more than `window` older than the object's `greatest` timestamp, and keeps only the newest
-    /// [`RECENT_MAX`] requests and [`RETRIES_MAX`] retries.
-    pub fn trim(&mut self, greatest: Stamp, window: Duration) {
-        let window = whole_millis(window);
-        let oldest = greatest.wall().0.saturating_sub(window);
+    /// Removes requests more than `window` older than the object's `greatest` timestamp. Their IDs may be used again.
+    pub(super) fn expire(&mut self, greatest: Stamp, window: Duration) {
+        let oldest = greatest.wall().0.saturating_sub(whole_millis(window));
         self.0.retain(|recent| recent.dot.stamp.wall().0 >= oldest);
+    }
+
+    /// Removes the expired requests, and keeps only the newest [`RECENT_MAX`] requests and [`RETRIES_MAX`] retries.
+    pub fn trim(&mut self, greatest: Stamp, window: Duration) {
+        self.expire(greatest, window);
         if self.0.len() <= RECENT_MAX {
             return;
         }
@@ -135,5 +138,55 @@ impl RecentRequests {
             later_retries -= usize::from(is_retry(recent));
             later < RECENT_MAX || is_retry(recent) && later_retries < RETRIES_MAX
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::causality::{MergeRules, Object, Payload, Supersedes, Write, write};
+
+    const WINDOW: Duration = Duration::from_secs(600);
+
+    fn id(number: u64) -> RequestId {
+        RequestId(u128::from(number).to_le_bytes())
+    }
+
+    #[test]
+    fn only_later_retries_evict_a_retry() {
+        let mut recent = RecentRequests::new();
+        for number in 0..3000 {
+            let stamp = Stamp::at(Wall(number));
+            let stamp = if number % 10 == 0 { stamp_of_retry(stamp) } else { stamp };
+            recent.add(RecentRequest {
+                dot: Dot::new(ActorId(1), stamp),
+                id: id(number),
+                fingerprint: Fingerprint([0; 16]),
+            });
+            recent.trim(stamp, WINDOW);
+        }
+
+        let kept: Vec<u64> = recent.as_slice().iter().map(|recent| recent.id.short()).collect();
+        let is_kept = |number: &u64| {
+            *number >= 3000 - RECENT_MAX as u64
+                || number.is_multiple_of(10) && *number >= 3000 - 10 * RETRIES_MAX as u64
+        };
+        assert_eq!(kept, (0..3000).filter(is_kept).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn id_that_is_used_again_after_the_window_is_a_new_write() {
+        let rules = MergeRules::default();
+        let put = |base: &Object, number, supersedes, time| {
+            let payload = Payload { value: Some("v".into()), ..Payload::default() };
+            let change = Write { payload, supersedes, request: Some((id(number), Fingerprint([0; 16]))) };
+            write(base, change, ActorId(1), Stamp::at(time), Stamp(0), &rules).object
+        };
+        let first = put(&Object::new(), 1, Supersedes::Seen, Wall(1));
+        let mut replica = put(&first, 2, Supersedes::Seen, Wall(2));
+
+        let again = put(&replica, 1, Supersedes::Tombstones, Wall(2) + 2 * WINDOW);
+        replica.merge(&again, &rules);
+        assert_eq!(replica, again);
     }
 }
