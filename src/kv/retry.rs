@@ -5,7 +5,7 @@ use crate::protocol::types::retry::MAX_TRANSIT;
 
 impl Error {
     pub(crate) fn retry_too_old() -> Self {
-        let detail = "the key no longer remembers the result of an earlier attempt, so this one was not applied; read \
+        let detail = "the key no longer remembers whether an earlier attempt was applied, so this retry was not; read \
                       the key to check";
         Self::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail).with_reason(ErrorReason::RetryTooOld)
     }

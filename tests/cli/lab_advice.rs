@@ -149,7 +149,7 @@ fn requests_survive_the_losses_that_the_results_name() {
 fn a_write_takes_the_round_trips_of_the_clients_for_its_kind_of_bucket() {
     let lab = Lab::new("");
     for (flags, expected) in [
-        ("-r local_one -w each_quorum", 2.0),
+        ("-r local_one -w each_quorum", 1.0),
         ("-r local_one -w each_quorum --raw-http", 1.0),
         ("-r each_quorum -w local_quorum", 1.0),
         ("-r each_quorum -w local_quorum --raw-http", 0.0),

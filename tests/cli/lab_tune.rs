@@ -1,5 +1,10 @@
 //! The lab on a running cluster of two uneven regions: `quorate lab tune`, and the requests of `lab run --endpoint`.
 
+use std::time::Duration;
+
+use quorate::client::{Client, ClientConfig};
+use quorate::platform::env::Env;
+use quorate::{BucketHandle, Level};
 use serde_json::{Value, json};
 
 use crate::faults::{expect_exit, run, until};
@@ -85,7 +90,8 @@ fn tune_reads_its_inputs_from_the_nodes_and_sends_no_load() {
         ("regions", ("eu=3,us=2", "cluster")),
         ("setting", ("N=3+2 R=quorum W=quorum", "cluster")),
         ("clients", ("us=100%", "cluster")),
-        ("reads", ("90%", "cluster")),
+        // Unlike the clients, `quorate put` reads the key first.
+        ("reads", ("90.9%", "cluster")),
         ("value-size", ("50B", "flag")),
     ] {
         assert_eq!(input(&answer, name), expected, "{name}");
@@ -175,9 +181,13 @@ fn the_lab_sends_the_requests_of_a_shipped_client_to_uneven_regions() {
         cluster.endpoints()
     );
 
-    let put: Vec<_> = "put b k v".split(' ').chain(levels.split(' ')).collect();
-    let of_client = cluster.reads_per_write(|| drop(expect_exit(0, cluster.base, &put)));
-    assert_eq!(of_client, [1.0, 1.0]);
+    let put = async {
+        let client = Client::new(ClientConfig::new([format!("127.0.0.1:{}", cluster.base)]), Env::real()).unwrap();
+        let bucket = BucketHandle::new(client, "b").unwrap().timeout(Duration::from_secs(10));
+        bucket.read_level(Level::Quorum).write_level(Level::LocalQuorum).put("k", "v").await.unwrap();
+    };
+    let of_client = cluster.reads_per_write(|| tokio::runtime::Runtime::new().unwrap().block_on(put));
+    assert_eq!(of_client, [1.0, 0.0]);
     assert_eq!(cluster.reads_per_write(|| drop(lab.expect(0, &line))), of_client);
     assert_eq!(cluster.reads_per_write(|| drop(lab.expect(0, &format!("{line} --raw-http")))), [0.0, 0.0]);
 

@@ -398,3 +398,50 @@ fn key_with_a_thousand_writes_a_second_refuses_no_first_attempt() {
         });
     }
 }
+
+#[test]
+fn copies_do_not_revive_an_expired_value() {
+    for kind in [Kind::Siblings, Kind::Lww, Kind::BackedCache, Kind::CachePut] {
+        sim(1, |time| async move {
+            let (world, machines) = start(time, kind, with_bug(None)).await;
+            let mut put = kind.write(0).like_a_client();
+            put.options.ttl = quorate::options::Lifetime::For(SECOND);
+            submit(&world, machines[0], put.clone()).await.unwrap();
+            time.sleep(3 * SECOND).await;
+
+            for machine in machines {
+                assert_ne!(submit(&world, machine, put.clone()).await, Ok(false), "{kind:?}");
+                assert_eq!(world.read(machine, key()).await.unwrap(), "", "{kind:?}");
+            }
+        });
+    }
+}
+
+#[test]
+fn late_copy_of_a_rejected_write_does_not_apply_to_a_later_value() {
+    for kind in Kind::ALL {
+        let scenario = async |time: SimTime, bug| {
+            let (world, machines) = start(time, kind, with_bug(bug)).await;
+            let ttl = quorate::options::Lifetime::For(SECOND);
+            let options = WriteOptions { ttl, idempotency_key: Some("touch".into()), ..Default::default() };
+            let touch = WriteRequest::touch(key()).with_options(options).like_a_client();
+            let rejected = submit(&world, machines[0], touch.clone()).await.unwrap_err();
+            assert_eq!(rejected.reason(), Some(ErrorReason::NoValue), "{kind:?}");
+
+            submit(&world, machines[0], kind.write(1)).await.unwrap();
+            for machine in machines {
+                time.sleep(SECOND / 10).await;
+                let _ = submit(&world, machine, touch.clone()).await;
+            }
+            time.sleep(3 * SECOND).await;
+            !world.read(machines[0], key()).await.unwrap().is_empty()
+        };
+        let holds = |bug| sim(1, |time| Box::pin(scenario(time, bug)));
+        // A linearizable key stores the rejection itself.
+        if kind == Kind::Linearizable {
+            assert!(holds(None))
+        } else {
+            assert_needs_rule(kind, unstable::IGNORE_RETRY_AGE, holds)
+        }
+    }
+}

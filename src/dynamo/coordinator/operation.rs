@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::object_route::ObjectRoute;
+use crate::dynamo::replica::{KeyMemory, LoggedRequest};
 use crate::kv::{Counted, RepairMode};
 use crate::protocol::causality::{
     Dot, ExpiryChange, Fingerprint, Object, Payload, RequestId, Supersedes, VersionVector,
@@ -150,6 +152,13 @@ impl QuorumWrite {
     /// Returns whether the write may need a second round, for which its coordinator must still be an owner.
     pub(super) fn may_need_second_round(&self, kind: BucketKind) -> bool {
         kind.data_type().is_some() || kind == BucketKind::Siblings && self.is_blind_delete()
+    }
+
+    /// Returns the write's entry in the logs of requests, if it has an idempotency key.
+    pub(super) fn logged_request(&self, located: &ObjectRoute) -> Option<LoggedRequest> {
+        let (id, _) = self.request?;
+        let memory = if located.kind().data_type().is_some() { KeyMemory::Ledger } else { KeyMemory::Object };
+        Some(LoggedRequest::new(id.short(), memory, located.generation))
     }
 
     /// Returns whether the write's acks come from a replica of every earlier write at its level.

@@ -2,26 +2,55 @@
 //!
 //! The cut that delays a request often separates its node from the other owners too. That node has then missed the
 //! attempt which was applied instead. So for as long as such a request can arrive, it first asks a quorum.
+//!
+//! A rejected request is stored nowhere, so its coordinator reports it to the other owners.
+
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 
 use super::object_route::ObjectRoute;
 use super::state::Coordinator;
-use crate::dynamo::peers::ExtensionError;
+use crate::dynamo::peers::{ExtensionError, Peers};
 use crate::dynamo::replica::{LoggedRequest, RequestLog, Sighting};
 use crate::kv::{Error, ErrorCode};
-use crate::platform::transport::messages::other_attempts::{AttemptReply, QueryAttempt};
+use crate::platform::env::Env;
+use crate::platform::transport::messages::other_attempts::{AttemptReply, QueryAttempt, ReportRejection};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Mono, StoreId};
 
-/// Registers the handler for other owners' queries.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Registers the handlers for other owners' queries and reports.
 pub(crate) fn serve(coordinator: &Coordinator) {
     coordinator.inner.peers.register(coordinator.clone(), |this, _, query: QueryAttempt| {
         let found = RequestLog::of(&this.inner.replica).find(query.request);
         let reply = found.map(|Sighting { seconds, generation }| AttemptReply { seconds: Some(seconds), generation });
         std::future::ready(reply.unwrap_or_default())
     });
+    coordinator.inner.peers.register(coordinator.clone(), |this, _, report: ReportRejection| {
+        RequestLog::of(&this.inner.replica).record_rejection(report.request);
+        std::future::ready(())
+    });
+}
+
+/// Logs that a key's state has rejected a request, here and, in the background, on the key's other `owners`.
+pub(crate) fn report_rejection(
+    env: &Env,
+    peers: &Peers,
+    log: &RequestLog,
+    owners: impl Iterator<Item = StoreId>,
+    request: LoggedRequest,
+) {
+    log.record_rejection(request.id);
+
+    let me = peers.hello().store;
+    let report = ReportRejection { request: request.id };
+    let others = owners.filter(|owner| *owner != me && peers.up().is_up(*owner));
+    let calls: Vec<_> = others.map(|owner| peers.send(owner, &report, REPORT_TIMEOUT)).collect();
+    env.tasks.spawn(async move { drop(join_all(calls).await) });
 }
 
 impl Coordinator {

@@ -94,6 +94,17 @@ pub enum ReplicaError {
 }
 
 impl ReplicaError {
+    /// Returns whether the key's current state has rejected a write that a later state could accept.
+    pub(crate) const fn is_caused_by_state(&self) -> bool {
+        use Rejection::{NoValue, NotAnInteger, Overflow, TooManyEntries, ValueTooLarge};
+        matches!(
+            self,
+            Self::TooManySiblings { .. }
+                | Self::ObjectTooLarge { .. }
+                | Self::Rejected(NoValue | NotAnInteger(_) | Overflow | TooManyEntries(_) | ValueTooLarge { .. })
+        )
+    }
+
     /// Returns the error code to send to a peer.
     #[must_use]
     pub(crate) fn refusal(&self) -> RefusalCode {

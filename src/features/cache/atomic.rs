@@ -15,11 +15,12 @@ use super::messages::{ApplyOperation, CacheRecord, RelayOperation, RelayReply, s
 use super::revalidate::REVALIDATION_WAIT;
 use super::shared_runs::SharedRuns;
 use super::state::Cache;
-use super::table::MAX_REQUESTS;
+use super::table::{MAX_REQUESTS, logged_request};
 use super::write::NO_REQUEST;
 use crate::datatypes::atomic::{Action, Applied, Change, Entry, Operation, Rejection, Step, Version};
 use crate::datatypes::btree::Pages;
 use crate::datatypes::redis::ValueType;
+use crate::dynamo::coordinator::other_attempts::report_rejection;
 use crate::dynamo::peers::{Caller, ExtensionError, Rank};
 use crate::features::atomic::messages::OperationReply;
 use crate::kv::atomic::not_atomic_error;
@@ -244,6 +245,15 @@ impl Cache {
         let before = self.transactions.lock_of(&id);
         let mut lock = before;
         let changed = apply(current.as_ref(), version, &mut lock, wall);
+        if let Some(request) = operation.idempotency.and(request).map(logged_request) {
+            // A late copy must not apply after its client has seen it fail (I-LATE).
+            let log = &self.table.requests;
+            match changed {
+                Ok(_) if log.was_rejected(request) => return Err(Error::retry_too_old()),
+                Ok(_) | Err(Rejection::Locked) => {}
+                Err(_) => report_rejection(&self.env, &self.peers, log, self.local_owners(target), request),
+            }
+        }
         if lock != before {
             self.transactions.set_lock(id, lock);
         }

@@ -227,6 +227,9 @@ pub(crate) struct ProbeReply {
     /// Whether the node has stored the probe's request.
     #[prost(bool, tag = "4")]
     pub(crate) has_request: bool,
+    /// Whether it has also stored that request's value.
+    #[prost(bool, tag = "5")]
+    pub(crate) had_value: bool,
 }
 
 /// A version up to which an owner may have missed writes to any key.

@@ -28,6 +28,8 @@ pub(super) struct Probed {
     pub(super) written: u64,
     /// Whether a node has stored the request that the probe named.
     pub(super) has_request: bool,
+    /// Whether a node has stored its value too.
+    pub(super) had_value: bool,
     /// For each owner, a version up to which it may have missed writes that are no longer recorded.
     watermarks: BTreeMap<StoreId, u64>,
 }
@@ -69,6 +71,7 @@ impl Cache {
         for (node, is_local, reply) in replies.into_iter().flatten() {
             probed.replies += 1;
             probed.has_request |= reply.has_request;
+            probed.had_value |= reply.had_value;
             let written = reply.record.as_ref().map_or(0, |record| record.written);
             probed.written = probed.written.max(written).max(reply.missed_write);
             for Watermark { owner, version } in reply.watermarks {
@@ -99,6 +102,7 @@ impl Cache {
             missed_write: missed.version_of(target.token),
             watermarks: watermarks.collect(),
             has_request: self.table.has_stored(request),
+            had_value: self.table.has_stored_value(request),
         }
     }
 

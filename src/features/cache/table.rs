@@ -105,8 +105,13 @@ pub(super) struct Table {
     permits: Arc<Semaphore>,
     max_entry_size: u64,
     pub(super) suspicion: Suspicion,
-    requests: RequestLog,
+    pub(super) requests: RequestLog,
     env: Env,
+}
+
+/// Returns the entry for one of [`CacheRecord::requests`] in the node's log of requests.
+pub(super) fn logged_request(request: u64) -> LoggedRequest {
+    LoggedRequest::new(request, KeyMemory::Cache, 0)
 }
 
 fn owned_key(target: &Target) -> OwnedKey {
@@ -337,6 +342,9 @@ impl Table {
     ) -> bool {
         if let Some(&request) = record.requests.first().filter(|request| **request != NO_REQUEST) {
             self.record_stored(request);
+            if record.value.is_some() {
+                self.record_stored(!request);
+            }
         }
         if self.has_newer(target, &record) {
             return true;
@@ -347,12 +355,17 @@ impl Table {
     }
 
     pub(super) fn record_stored(&self, request: u64) {
-        self.requests.record(LoggedRequest::new(request, KeyMemory::Cache, 0));
+        self.requests.record(logged_request(request));
     }
 
     /// Returns whether this node has stored a write, even if its key has since forgotten it or been evicted (I-LATE).
     pub(super) fn has_stored(&self, request: u64) -> bool {
-        request != NO_REQUEST && self.requests.find(LoggedRequest::new(request, KeyMemory::Cache, 0).id).is_some()
+        request != NO_REQUEST && self.requests.find(logged_request(request).id).is_some()
+    }
+
+    /// Returns whether it has stored the write's value, and not only a marker. The log has that under the inverted ID.
+    pub(super) fn has_stored_value(&self, request: u64) -> bool {
+        request != NO_REQUEST && self.has_stored(!request)
     }
 
     /// Returns whether the key's entry supersedes `record`.

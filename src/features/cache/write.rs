@@ -142,7 +142,7 @@ impl Cache {
         let started = self.contacts.tick();
         let wait = owner_wait(options.timeout);
         let owners: Vec<_> = self.local_owners(target).filter(|owner| self.is_awaited(*owner)).collect();
-        let Probed { mut records, has_request, .. } =
+        let Probed { mut records, has_request, had_value, .. } =
             self.probe_for_write(target, owners, u64::MAX, request.unwrap_or(NO_REQUEST), wait).await;
         let has_request = has_request && !self.env.buggify.breaks(bugs::CACHE_APPLIES_RETRY);
         let is_retry = request.is_some_and(|id| records.iter().any(|(_, known)| known.requests.contains(&id)))
@@ -154,8 +154,10 @@ impl Cache {
             let fetched = fetched.map(|(_, record)| record).filter(|record| record.version >= newest);
             let detail = "an owner that has this write's first attempt stopped responding; retry";
             let fetched = fetched.ok_or_else(|| Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail))?;
-            // A marker of this very put means that the first attempt went to another region, or was not kept.
-            if !(fetched.is_marker() && record.value.is_some() && fetched.requests.first() == request.as_ref()) {
+            // A marker of this very put means that the first attempt went to another region, unless its value has expired.
+            if had_value
+                || !(fetched.is_marker() && record.value.is_some() && fetched.requests.first() == request.as_ref())
+            {
                 return Ok((fetched, true));
             }
         } else if has_request

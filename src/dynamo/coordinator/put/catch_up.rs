@@ -13,7 +13,7 @@ use crate::dynamo::coordinator::record_memory::RecordPermit;
 use crate::dynamo::coordinator::state::{Coordinator, Inner};
 use crate::dynamo::coordinator::write_memory::WriteMemory;
 use crate::dynamo::peers::Silence;
-use crate::dynamo::replica::{KeyMemory, LocalRead, LoggedRequest, SkippedLookup};
+use crate::dynamo::replica::{LocalRead, SkippedLookup};
 use crate::kv::{Error, ErrorCode, ReadOptions, RepairMode};
 use crate::platform::env::{Bug, bugs};
 use crate::protocol::causality::mergeable::LONG_AGO;
@@ -55,6 +55,8 @@ pub(super) enum Lookup {
     /// The write goes ahead if the read fails, unless the coordinator has been cut off.
     Attempted,
     Required,
+    /// Like `Required`, at the write's own level. An overwrite then has all that it must replace.
+    AtWriteLevel,
     /// Like `Required`, and the coordinator also asks for the requests that it has missed.
     AfterCut,
 }
@@ -142,11 +144,12 @@ impl Coordinator {
             return Ok(());
         }
 
-        let level = self.deduplication_read_level(located, write.w);
+        let level =
+            if lookup == Lookup::AtWriteLevel { write.w } else { self.deduplication_read_level(located, write.w) };
         let ask = async {
-            let Some((id, _)) = write.request.filter(|_| lookup == Lookup::AfterCut) else { return Ok(()) };
-            let memory = if located.kind().data_type().is_some() { KeyMemory::Ledger } else { KeyMemory::Object };
-            let request = LoggedRequest::new(id.short(), memory, located.generation);
+            let Some(request) = write.logged_request(located).filter(|_| lookup == Lookup::AfterCut) else {
+                return Ok(());
+            };
             Box::pin(self.ask_for_other_attempts(located, request, level, write.deadline())).await
         };
         let (fetched, asked) = join(self.fetch_other_copies(located, level, write), ask).await;
@@ -166,7 +169,7 @@ impl Coordinator {
             Lookup::None | Lookup::IfNeeded => false,
             // The read may have failed because a cut has just begun.
             Lookup::Attempted => fetched.is_err() && self.may_have_missed_requests(located),
-            Lookup::Required | Lookup::AfterCut => true,
+            Lookup::Required | Lookup::AtWriteLevel | Lookup::AfterCut => true,
         };
         let needs_read = (restarts_key || uses_expiry || may_repeat) && !write.sloppy;
         if !needs_read || self.inner.env.buggify.injects(Bug::WriteAfterFailedRead) {

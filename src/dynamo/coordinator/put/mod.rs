@@ -286,6 +286,7 @@ impl Coordinator {
             layout_retries: Vec::new(),
             resent: Vec::new(),
             differing: Vec::new(),
+            has_read: false,
         };
         let replication = Box::pin(async move {
             let _guard = guard;

@@ -11,14 +11,16 @@ use super::task::{Event, WriteTask};
 use crate::dynamo::coordinator::alarm::Alarm;
 use crate::dynamo::coordinator::injected_bugs;
 use crate::dynamo::coordinator::late_acks::{LateAckWait, MAX_LATE_ACK_WAIT};
+use crate::dynamo::coordinator::other_attempts::report_rejection;
 use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::replies::{classify_replica_error, votes_needed};
 use crate::dynamo::coordinator::state::time_left;
 use crate::dynamo::coordinator::withdrawal::{Interrupted, Withdrawal};
-use crate::dynamo::replica::{PendingWrite, ReplicaError, VersionedWrite};
+use crate::dynamo::replica::{PendingWrite, ReplicaError, RequestLog, VersionedWrite};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{BoxFuture, rare_paths};
 use crate::protocol::quorum::{Level, NoVote, PutAction, PutCore};
+use crate::protocol::types::retry::AttemptLookup;
 use crate::protocol::types::{Mono, StoreId};
 
 /// Maximum retries to an owner that reports a layout mismatch but has no newer layout.
@@ -63,7 +65,10 @@ impl WriteTask {
                     }
                     Err(error) => error,
                 },
-                Some(Err(failure)) => self.coordinator.client_error(&failure),
+                Some(Err(failure)) => {
+                    self.report_if_rejected(&failure);
+                    self.coordinator.client_error(&failure)
+                }
             };
             // The client may send the write here again.
             self.idempotency_claim = None;
@@ -94,12 +99,25 @@ impl WriteTask {
         }
     }
 
+    /// Keeps a late copy from applying after the key's state has rejected the write (I-LATE). A caller that has chosen the
+    /// idempotency key itself may remove the cause and send it again.
+    fn report_if_rejected(&self, failure: &ReplicaError) {
+        let is_final = self.write.lookup == AttemptLookup::UnlessMerged || self.write.first_attempt.is_some();
+        if let Some(request) =
+            self.write.logged_request(&self.located).filter(|_| is_final && failure.is_caused_by_state())
+        {
+            let inner = &self.coordinator.inner;
+            report_rejection(&inner.env, &inner.peers, RequestLog::of(&inner.replica), self.located.stores(), request);
+        }
+    }
+
     /// Makes up for the lookup that the write has skipped, and queues it again.
-    async fn queue_after_lookup(&self) -> Result<PendingWrite, Error> {
-        let Self { coordinator, located, write, .. } = self;
+    async fn queue_after_lookup(&mut self) -> Result<PendingWrite, Error> {
+        self.has_read = true;
+        let Self { coordinator, located, write, .. } = &*self;
         let withdrawal = Withdrawal { coordinator, located, level: write.w };
         // After a timeout, version assignment reports the failure.
-        withdrawal.prepare(coordinator.catch_up(located, write, Lookup::Required), write.deadline()).await?;
+        withdrawal.prepare(coordinator.catch_up(located, write, Lookup::AtWriteLevel), write.deadline()).await?;
 
         let local = coordinator.to_local_write(located, write)?;
         coordinator.inner.replica.queue_write(local).map_err(|fault| coordinator.client_error(&fault))

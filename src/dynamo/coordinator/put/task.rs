@@ -77,6 +77,8 @@ pub(super) struct WriteTask {
     /// The owners whose acks showed siblings that the write had not seen, or an expiry that conflicts with that of an
     /// update.
     pub(super) differing: Vec<StoreId>,
+    /// Whether the coordinator has first read the key at the write's level.
+    pub(super) has_read: bool,
 }
 
 impl WriteTask {
@@ -85,7 +87,7 @@ impl WriteTask {
         // From now on, a duplicate request finds its ID in the object.
         self.idempotency_claim = None;
 
-        let is_confirmed = self.differing.is_empty() && self.write.confirms_version();
+        let is_confirmed = (self.has_read || self.differing.is_empty()) && self.write.confirms_version();
         if is_confirmed && matches!(action, PutAction::Answer(_)) && self.located.kind() == BucketKind::Siblings {
             UnconfirmedVersions::of(&self.coordinator.inner.replica).confirm(versioned.dot);
         }

@@ -75,6 +75,10 @@ impl Unseen {
         if !is_update && !task.write.is_blind_delete() {
             return None;
         }
+        // What that read has missed is concurrent. On a contended key, more rounds would take several times as long.
+        if task.has_read && !first.replayed {
+            return None;
+        }
         // A retry may follow an attempt that failed after its first round.
         let is_unfinished = || is_update && first.object.outlives_its_expiry(task.coordinator.inner.env.clock.wall());
         if task.differing.is_empty() && !(first.replayed && is_unfinished()) {

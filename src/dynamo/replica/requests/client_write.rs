@@ -105,6 +105,9 @@ impl Shard {
             return Err(ReplicaError::TooLate);
         }
         let minted = self.assign_version(&entry.object, write, None, Stamp::default())?;
+        if !minted.replayed && write.logged_request().is_some_and(|request| self.requests.was_rejected(request)) {
+            return Err(ReplicaError::Rejected(Rejection::RetryTooOld));
+        }
 
         // The steps above can wait for the disk. They change no object, and the dot has not left this thread.
         take_claim()?;

@@ -19,6 +19,8 @@ use crate::protocol::types::{Mono, Stamp, Wall};
 
 /// Number of requests in each half of the log. A full half takes 4.25 MiB.
 const HALF: usize = 229_000;
+/// The bit of an ID that is inverted for a rejection. The [`KeyMemory`] and the delimiter change others.
+const REJECTED: u64 = 1 << 4;
 
 #[expect(clippy::disallowed_types, reason = "the hasher has fixed keys, and nothing iterates over the map")]
 type Half = std::collections::HashMap<u64, Sighting, BuildHasherDefault<DefaultHasher>>;
@@ -48,6 +50,11 @@ impl LoggedRequest {
             id: id ^ (u64::from(delimiter) << 8) ^ memory as u64,
             generation: (generation ^ (generation >> 32)) as u32,
         }
+    }
+
+    /// Returns the entry which shows that the key's state has rejected the request.
+    const fn rejection(self) -> Self {
+        Self { id: self.id ^ REJECTED, ..self }
     }
 
     pub(crate) fn at(id: u64, memory: KeyMemory, place: &Place) -> Self {
@@ -108,6 +115,16 @@ impl RequestLog {
     /// Records that a request is being stored.
     pub(crate) fn record(&self, request: LoggedRequest) {
         self.record_at(request, self.0.env.clock.wall());
+    }
+
+    /// Records that an owner has rejected the request with this ID.
+    pub(crate) fn record_rejection(&self, id: u64) {
+        self.record(LoggedRequest { id, generation: 0 }.rejection());
+    }
+
+    /// Returns whether an attempt was rejected. Its client relies on that, so a copy must not apply to a later state.
+    pub(crate) fn was_rejected(&self, request: LoggedRequest) -> bool {
+        self.find(request.rejection().id).is_some()
     }
 
     /// Records the requests that the merge of `incoming` brings to the `stored` object.

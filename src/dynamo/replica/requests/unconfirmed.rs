@@ -3,7 +3,7 @@
 //! If the write is a late copy, it must not replace a sibling that was written after the other attempt succeeded. A
 //! coordinator that has such a sibling knows that attempt in these cases:
 //!
-//! - It wrote the sibling, and a quorum has **confirmed** it: no ack showed a version that the write had not seen.
+//! - It wrote the sibling, and a quorum has **confirmed** it: the coordinator has merged what the quorum had before.
 //! - Another owner wrote it, and every quorum includes one of any two owners. One of the two then had the attempt.
 //!
 //! In both, its context covers the attempt, and [`Object::knows_covered_requests`] does the rest. The model is

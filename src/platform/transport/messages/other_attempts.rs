@@ -1,10 +1,10 @@
-//! Asks an owner whether it has stored an attempt of a request.
+//! The messages by which owners complete each other's logs of requests.
 
 use prost::Message;
 
 use super::extension::Extension;
 
-/// The request.
+/// Asks an owner whether it has stored an attempt of a request.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct QueryAttempt {
     #[prost(fixed64, tag = "1")]
@@ -25,4 +25,16 @@ pub(crate) struct AttemptReply {
 impl Extension for QueryAttempt {
     const NAME: &'static str = "write.attempt";
     type Reply = AttemptReply;
+}
+
+/// Reports that the state of a key has rejected a request.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ReportRejection {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) request: u64,
+}
+
+impl Extension for ReportRejection {
+    const NAME: &'static str = "write.rejected";
+    type Reply = ();
 }
