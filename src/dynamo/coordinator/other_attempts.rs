@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 
 use super::object_route::ObjectRoute;
+use super::restart_retry::RestartRetry;
 use super::state::Coordinator;
 use crate::dynamo::peers::{ExtensionError, Peers};
 use crate::dynamo::replica::{LoggedRequest, RequestLog, Sighting};
@@ -62,8 +63,25 @@ impl Coordinator {
             || located.stores().any(|owner| owner != inner.me && inner.peers.may_have_missed_writes_of(owner))
     }
 
-    /// Copies what the owners at `level` know about a request into this node's log. It uses at most half of the time left.
+    /// Copies what the owners at `level` know about a request into this node's log.
     pub(crate) async fn ask_for_other_attempts(
+        &self,
+        located: &ObjectRoute,
+        request: LoggedRequest,
+        level: Level,
+        deadline: Mono,
+    ) -> Result<(), Error> {
+        let mut restart_retry = RestartRetry::new(self.now(), deadline);
+        loop {
+            match self.ask_owners(located, request, level, deadline).await {
+                Err(error) if restart_retry.is_due(self, &error) => {}
+                asked => return asked,
+            }
+        }
+    }
+
+    /// Asks the owners that are up, for at most half of the time left.
+    async fn ask_owners(
         &self,
         located: &ObjectRoute,
         request: LoggedRequest,

@@ -10,6 +10,7 @@ use crate::dynamo::coordinator::get::ReadContext;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::QuorumWrite;
 use crate::dynamo::coordinator::record_memory::RecordPermit;
+use crate::dynamo::coordinator::restart_retry::RestartRetry;
 use crate::dynamo::coordinator::state::{Coordinator, Inner};
 use crate::dynamo::coordinator::write_memory::WriteMemory;
 use crate::dynamo::peers::Silence;
@@ -216,9 +217,15 @@ impl Coordinator {
 
     /// Merges the result of a read at level `r` into the local copy, if that read succeeds in half the remaining time.
     async fn fetch_other_copies(&self, located: &ObjectRoute, r: Level, write: &QuorumWrite) -> Result<(), Error> {
-        let options = self.read_before(write, r);
-        let read = ReadContext::begin(self, &options);
-        let found = self.coordinate_read(read.locate(&located.id)?, None, read).await?;
+        let mut restart_retry = RestartRetry::new(self.now(), write.deadline());
+        let found = loop {
+            let options = self.read_before(write, r);
+            let read = ReadContext::begin(self, &options);
+            match self.coordinate_read(read.locate(&located.id)?, None, read).await {
+                Err(error) if restart_retry.is_due(self, &error) => {}
+                found => break found?,
+            }
+        };
 
         let Some(object) = found.object else { return Ok(()) };
         let record = encode_object(&object);
