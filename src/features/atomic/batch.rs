@@ -7,7 +7,7 @@ use super::Proposer;
 use super::queue::{Progress, Queued};
 use super::votes::{Candidate, VoteCollector, VoteError};
 use super::{AtomicResult, PageLoader, lock_waits};
-use crate::datatypes::atomic::{Applied, Attempts, Moment, Register, Version};
+use crate::datatypes::atomic::{Applied, Attempts, Moment, Register, Rejection, Version};
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::time_left;
 use crate::dynamo::coordinator::write_memory::WriteMemory;
@@ -182,7 +182,9 @@ impl<'a> Batch<'a> {
         }
         let (proposal, results) =
             self.execute(&located, &adopted.object, adopted.ballot, attempt, gc_epoch, time).await?;
-        let executed = self.operations.iter().zip(&results).filter(|(_, applied)| applied.blocker().is_none());
+        // A request that was blocked or refused may still be sent again.
+        let is_final = |applied: &Applied| applied.blocker().is_none() && applied.output != Err(Rejection::RetryTooOld);
+        let executed = self.operations.iter().zip(&results).filter(|(_, applied)| is_final(applied));
         self.requests = executed.filter_map(|(queued, _)| queued.plan.client_request()).collect();
         let sent = self.store_proposal(&located, &requirement, &adopted, proposal, gc_epoch).await;
         let (mut votes, _) = sent.inspect_err(|_| self.attempts.withdraw(attempt))?;
