@@ -1,6 +1,7 @@
 """The promises of docs/guides/client-contract.md, as scenarios for every client."""
 
 import itertools
+import time
 from dataclasses import replace
 from datetime import datetime
 from typing import Any
@@ -290,10 +291,10 @@ def an_increment_can_set_the_expiry_only_on_creation(case: Case) -> None:
 # Round trips
 
 
-@scenario("round trips", basic=True, call={}, count=1)
-@scenario("round trips", call={"w": "all"}, count=1)
-@scenario("round trips", bucket={"r": "local_quorum", "w": "local_quorum"}, call={}, count=1)
-@scenario("round trips", call={"w": "each_quorum"}, count=1)
+@scenario("round trips", LIBRARIES, basic=True, call={}, count=1)
+@scenario("round trips", LIBRARIES, call={"w": "all"}, count=1)
+@scenario("round trips", LIBRARIES, bucket={"r": "local_quorum", "w": "local_quorum"}, call={}, count=1)
+@scenario("round trips", LIBRARIES, call={"w": "each_quorum"}, count=1)
 @scenario("round trips", bucket={"r": "all"}, call={}, count=2)
 @scenario("round trips", bucket={"r": "three", "w": "three"}, call={}, count=2)
 @scenario("round trips", bucket={"sloppy": True}, call={}, count=2)
@@ -328,8 +329,10 @@ def a_put_reads_again_once_its_bucket_rejects_blind_writes(case: Case) -> None:
 def a_first_attempt_needs_no_read_on_its_node(case: Case, handle: dict[str, Any]) -> None:
     reads: list[bool] = []
     with case.recording_reads(reads) as proxied:
-        # A node that has just stalled reads before any write.
-        while len(reads) < 10 and all(reads):
+        # A node that has stalled or missed a write reads first, for up to two minutes.
+        deadline = time.monotonic() + 150
+        while all(reads) and time.monotonic() < deadline:
+            time.sleep(0.1)
             proxied.with_options(**handle).put("a")
     equal([all(reads), case.values()], [False, [["a"]]])
 

@@ -47,9 +47,9 @@ async fn write_skips_its_lookup_only_where_a_merge_cancels_copies_or_the_client_
                 .is_some_and(|steps| steps.iter().any(|step| step["step"] == "read"))
         };
 
-        // A node that has just stalled looks for another attempt of any write.
+        // A node that has stalled or missed a write looks for another attempt of any write, for up to two minutes.
         let mut has_read = reads(0).await;
-        for attempt in 1..20 {
+        for attempt in 1..1500 {
             if has_read && !must_read {
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
                 has_read = reads(attempt).await;

@@ -263,8 +263,9 @@ impl Plan {
     /// Returns a plan with busy keys of two kinds. Four consecutive seeds have all kinds.
     pub(super) fn with_late_copies(seed: u64) -> Self {
         let busy_keys = Kind::ALL.into_iter().skip(seed as usize % 4).step_by(4).collect();
-        // Churn rolls disks back, which can lose an acknowledged write. A distant replica would keep a key from being busy.
-        let mut plan = Self { busy_keys, has_churn: false, distance: Duration::ZERO, ..Self::of(seed) };
+        // Churn rolls disks back, which can lose an acknowledged write. GC shortens the idempotency window to three seconds,
+        // and a distant replica would keep a key from being busy.
+        let mut plan = Self { busy_keys, has_churn: false, has_gc: false, distance: Duration::ZERO, ..Self::of(seed) };
         plan.buckets.truncate(1);
         plan
     }
