@@ -106,7 +106,7 @@ pub(super) async fn run(collections: Arc<Collections>, replica: Replica, layouts
             if clock.wall() < *due || replica.wait_for_prepared_commits().await.is_err() {
                 continue;
             }
-            match collections.sweep(bucket).await {
+            match Box::pin(collections.sweep(bucket)).await {
                 Ok(next) => *due = next,
                 Err(error) => debug!(%bucket, %error, "cannot list the collections to sweep; will retry"),
             }
