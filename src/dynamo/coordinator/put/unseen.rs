@@ -75,7 +75,7 @@ impl Unseen {
         if !is_update && !task.write.is_blind_delete() {
             return None;
         }
-        // What that read has missed is concurrent. On a contended key, more rounds would take several times as long.
+        // Any write that the read missed is concurrent. On a contended key, more rounds would take several times as long.
         if task.has_read && !first.replayed {
             return None;
         }
