@@ -8,7 +8,8 @@
 //! - An owner that misses a write for as long as the key takes to forget it, or the value to expire, notices the cut.
 //! - If neither copy is a retry, the nodes keep their logs while the key is busy.
 //! - An attempt that is stranded on its coordinator while the key is busy was followed by a retry.
-//! - The coordinator of an abandoned attempt has given up by the time that the call returns. Otherwise the two are concurrent.
+//!
+//! Here, the coordinator of an abandoned attempt has given up by the time that the call returns. In `slow_attempts.rs` it has not.
 
 use std::time::Duration;
 
@@ -236,7 +237,7 @@ impl Scenario {
             }
         };
         local.siblings().iter().all(|sibling| sibling.dot.stamp <= LONG_AGO || is_confirmed(sibling.dot))
-            && (local.knows_covered_requests(own, LONG_AGO) || !self.has(Rule::KnowsCoveredRequests))
+            && (local.knows_covered_requests(own, |dot| dot.stamp <= LONG_AGO) || !self.has(Rule::KnowsCoveredRequests))
     }
 
     fn coordinate_copy(&self, state: &mut State, at: usize, quorum: u8) {

@@ -34,6 +34,7 @@ mod records;
 mod recovery;
 mod replica_recovery;
 mod shared_commit;
+mod slow_attempts;
 mod snapshot;
 mod snapshot_majority;
 mod transactions;

@@ -1,6 +1,8 @@
 //! Neither a retry nor a late copy applies a request again, in any kind of bucket (I-RETRY, I-LATE).
 
-use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -18,7 +20,7 @@ use serde_json::json;
 use tokio::sync::oneshot;
 
 use crate::harness::{SECOND, sim};
-use crate::intercept::intercepting;
+use crate::intercept::{Call, intercepting};
 use crate::world::{World, id};
 
 type Bug = Option<&'static str>;
@@ -397,6 +399,83 @@ fn key_with_a_thousand_writes_a_second_refuses_no_first_attempt() {
             join_all((0..WRITES).map(write)).await;
         });
     }
+}
+
+/// Starts a default bucket, in which each read from a replica takes a second more before and after it while `is_slow`.
+async fn start_with_slow_reads(time: SimTime, is_slow: &Arc<AtomicBool>) -> (World, [usize; 4]) {
+    let is_slow = Arc::clone(is_slow);
+    let wraps = intercepting(None, move |call| {
+        if !matches!(call.request.ask, Some(RequestBody::Read(_))) || !is_slow.load(Relaxed) {
+            return call.send();
+        }
+        Box::pin(async move {
+            time.sleep(SECOND).await;
+            let response = Call { deadline: 10 * SECOND, ..call }.send().await;
+            time.sleep(SECOND).await;
+            response
+        })
+    });
+    let (world, machines) = start(time, Kind::Siblings, wraps).await;
+    world.configure("b", json!({"blind_writes": "sibling"})).await;
+    (world, machines)
+}
+
+fn patient_overwrite() -> WriteRequest {
+    let mut overwrite = Kind::Siblings.write(0).like_a_client();
+    overwrite.options.timeout = 10 * SECOND;
+    overwrite
+}
+
+#[test]
+fn slow_lookup_spares_a_write_that_follows_the_retry() {
+    sim(1, |time| async move {
+        let is_slow = Arc::default();
+        let (world, [first, second, ..]) = start_with_slow_reads(time, &is_slow).await;
+        // A write without an idempotency key makes the next one read first.
+        submit(&world, second, WriteRequest::put(key(), "earlier")).await.unwrap();
+        time.sleep(SECOND).await;
+        world.lose(move |_, to, request| to == first && is_replication(request));
+
+        is_slow.store(true, Relaxed);
+        let meanwhile = async {
+            time.sleep(SECOND * 3 / 2).await;
+            is_slow.store(false, Relaxed);
+            submit(&world, second, patient_overwrite().with_retry_age(2 * SECOND)).await.unwrap();
+            submit(&world, first, WriteRequest::put(key(), "later")).await.unwrap();
+        };
+        let _ = tokio::join!(submit(&world, first, patient_overwrite()), meanwhile);
+
+        world.heal();
+        let read = world.read(first, key()).await.unwrap();
+        assert!(read == "0+later" || read == "later+0", "{read}");
+    });
+}
+
+#[test]
+fn slow_second_round_spares_a_write_that_follows_the_retry() {
+    sim(1, |time| async move {
+        let is_slow = Arc::default();
+        let (world, [first, second, third, _]) = start_with_slow_reads(time, &is_slow).await;
+        // Only the third owner has an earlier value, and its ack completes the first attempt's quorum.
+        world.lose(move |from, to, request| (from == third || to == second) && is_replication(request));
+        let mut earlier = WriteRequest::put(key(), "earlier");
+        earlier.options.w = Level::One;
+        submit(&world, third, earlier).await.unwrap();
+
+        is_slow.store(true, Relaxed);
+        let meanwhile = async {
+            time.sleep(SECOND / 10).await;
+            is_slow.store(false, Relaxed);
+            world.lose(move |from, to, _| from == third || (from, to) == (second, third));
+            assert_eq!(submit(&world, second, patient_overwrite().with_retry_age(SECOND)).await, Ok(true));
+            world.heal();
+            submit(&world, second, WriteRequest::put(key(), "later")).await.unwrap();
+        };
+        let _ = tokio::join!(submit(&world, first, patient_overwrite()), meanwhile);
+
+        let read = world.read(first, key()).await.unwrap();
+        assert!(read.contains("later") && read.matches('0').count() == 1, "{read}");
+    });
 }
 
 #[test]

@@ -162,7 +162,7 @@ impl ObjectRoute {
             fallback_for: None,
             replaces: None,
             first_attempt: None,
-            skipped_lookup: None,
+            overwrite_check: None,
             expiry: ExpiryChange::Replace,
             behind: Duration::ZERO,
         }

@@ -161,6 +161,13 @@ impl QuorumWrite {
         Some(LoggedRequest::new(id.short(), memory, located.generation))
     }
 
+    /// Returns that entry if the write is an overwrite or a blind delete at a quorum, in a bucket with siblings. Each of its
+    /// attempts must spare the writes that follow another's success.
+    pub(super) fn logged_overwrite(&self, located: &ObjectRoute) -> Option<LoggedRequest> {
+        let is_overwrite = located.kind() == BucketKind::Siblings && self.is_blind_delete() && self.confirms_version();
+        self.logged_request(located).filter(|_| is_overwrite)
+    }
+
     /// Returns whether the write's acks come from a replica of every earlier write at its level.
     pub(super) const fn confirms_version(&self) -> bool {
         self.w.overlaps_itself() && !self.sloppy

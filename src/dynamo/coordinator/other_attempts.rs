@@ -3,7 +3,8 @@
 //! The cut that delays a request often separates its node from the other owners too. That node has then missed the
 //! attempt which was applied instead. So for as long as such a request can arrive, it first asks a quorum.
 //!
-//! A rejected request is stored nowhere, so its coordinator reports it to the other owners.
+//! A rejected request is stored nowhere, so its coordinator reports it to the other owners. So does that of an
+//! overwrite which succeeds beside another attempt, because that attempt may still be about to take its second round.
 
 use std::time::Duration;
 
@@ -12,13 +13,15 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 
 use super::object_route::ObjectRoute;
+use super::operation::QuorumWrite;
 use super::restart_retry::RestartRetry;
 use super::state::Coordinator;
 use crate::dynamo::peers::{ExtensionError, Peers};
 use crate::dynamo::replica::{LoggedRequest, RequestLog, Sighting};
-use crate::kv::{Error, ErrorCode};
+use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::Env;
-use crate::platform::transport::messages::other_attempts::{AttemptReply, QueryAttempt, ReportRejection};
+use crate::platform::transport::messages::extension::Extension;
+use crate::platform::transport::messages::other_attempts::{AttemptReply, QueryAttempt, ReportOutcome};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Mono, StoreId};
 
@@ -27,12 +30,16 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Registers the handlers for other owners' queries and reports.
 pub(crate) fn serve(coordinator: &Coordinator) {
     coordinator.inner.peers.register(coordinator.clone(), |this, _, query: QueryAttempt| {
-        let found = RequestLog::of(&this.inner.replica).find(query.request);
-        let reply = found.map(|Sighting { seconds, generation }| AttemptReply { seconds: Some(seconds), generation });
-        std::future::ready(reply.unwrap_or_default())
+        let log = RequestLog::of(&this.inner.replica);
+        let found = log.find(query.request);
+        std::future::ready(AttemptReply {
+            seconds: found.map(|sighting| sighting.seconds),
+            generation: found.map_or(0, |sighting| sighting.generation),
+            uptime_ms: u64::try_from(log.uptime().as_millis()).unwrap_or(u64::MAX),
+        })
     });
-    coordinator.inner.peers.register(coordinator.clone(), |this, _, report: ReportRejection| {
-        RequestLog::of(&this.inner.replica).record_rejection(report.request);
+    coordinator.inner.peers.register(coordinator.clone(), |this, _, report: ReportOutcome| {
+        RequestLog::of(&this.inner.replica).record_outcome(report.entry);
         std::future::ready(())
     });
 }
@@ -45,10 +52,10 @@ pub(crate) fn report_rejection(
     owners: impl Iterator<Item = StoreId>,
     request: LoggedRequest,
 ) {
-    log.record_rejection(request.id);
+    let report = ReportOutcome { entry: request.rejection() };
+    log.record_outcome(report.entry);
 
     let me = peers.hello().store;
-    let report = ReportRejection { request: request.id };
     let others = owners.filter(|owner| *owner != me && peers.up().is_up(*owner));
     let calls: Vec<_> = others.map(|owner| peers.send(owner, &report, REPORT_TIMEOUT)).collect();
     env.tasks.spawn(async move { drop(join_all(calls).await) });
@@ -71,22 +78,81 @@ impl Coordinator {
         level: Level,
         deadline: Mono,
     ) -> Result<(), Error> {
-        let mut restart_retry = RestartRetry::new(self.now(), deadline);
-        loop {
-            match self.ask_owners(located, request, level, deadline).await {
-                Err(error) if restart_retry.is_due(self, &error) => {}
-                asked => return asked,
-            }
-        }
+        self.ask_for_entry(located, request.id, level, deadline, |_| true).await
     }
 
-    /// Asks the owners that are up, for at most half of the time left.
-    async fn ask_owners(
+    /// Returns whether another attempt of an overwrite has reported its success to an owner.
+    pub(super) async fn has_succeeded_elsewhere(
+        &self,
+        located: &ObjectRoute,
+        request: LoggedRequest,
+        write: &QuorumWrite,
+    ) -> Result<bool, Error> {
+        let has_kept_log = |uptime| uptime > self.now().since(write.began);
+        self.ask_for_entry(located, request.success(), write.w, write.deadline(), has_kept_log).await?;
+        Ok(RequestLog::of(&self.inner.replica).find(request.success()).is_some())
+    }
+
+    /// Tells the owners at `level` that an overwrite is about to succeed, so that its other attempts replace nothing more.
+    pub(super) async fn report_success(
         &self,
         located: &ObjectRoute,
         request: LoggedRequest,
         level: Level,
         deadline: Mono,
+    ) -> Result<(), Error> {
+        let report = ReportOutcome { entry: request.success() };
+        RequestLog::of(&self.inner.replica).record_outcome(report.entry);
+
+        self.call_owners(located, &report, level, deadline, |()| true).await.map_err(|_| {
+            let detail = "the write was stored, but too few replicas answered to stop its other attempts; retry";
+            Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail)
+        })
+    }
+
+    /// Copies an entry from the logs of the owners at `level`. An owner without it counts if its uptime `is_enough`.
+    async fn ask_for_entry(
+        &self,
+        located: &ObjectRoute,
+        entry: u64,
+        level: Level,
+        deadline: Mono,
+        is_enough: impl Fn(Duration) -> bool,
+    ) -> Result<(), Error> {
+        let counts = |AttemptReply { seconds, generation, uptime_ms }| {
+            let Some(seconds) = seconds else { return is_enough(Duration::from_millis(uptime_ms)) };
+            RequestLog::of(&self.inner.replica).insert(entry, Sighting { seconds, generation });
+            true
+        };
+        self.call_owners(located, &QueryAttempt { request: entry }, level, deadline, counts).await
+    }
+
+    /// Sends a message to the other owners, and waits until those whose reply `counts` make up `level` with this node.
+    async fn call_owners<M: Extension>(
+        &self,
+        located: &ObjectRoute,
+        message: &M,
+        level: Level,
+        deadline: Mono,
+        counts: impl Fn(M::Reply) -> bool,
+    ) -> Result<(), Error> {
+        let mut restart_retry = RestartRetry::new(self.now(), deadline);
+        loop {
+            match self.call_owners_once(located, message, level, deadline, &counts).await {
+                Err(error) if restart_retry.is_due(self, &error) => {}
+                called => return called,
+            }
+        }
+    }
+
+    /// Calls the owners that are up, for at most half of the time left.
+    async fn call_owners_once<M: Extension>(
+        &self,
+        located: &ObjectRoute,
+        message: &M,
+        level: Level,
+        deadline: Mono,
+        counts: impl Fn(M::Reply) -> bool,
     ) -> Result<(), Error> {
         let inner = &self.inner;
         let requirement = self.read_requirement(located, level)?;
@@ -96,25 +162,22 @@ impl Coordinator {
             return Ok(());
         }
 
-        let query = QueryAttempt { request: request.id };
         let budget = self.time_left(deadline) / 2;
-        let ask = |owner| {
-            let call = inner.peers.traced(located.trace).send(owner, &query, budget);
+        let call = |owner| {
+            let call = inner.peers.traced(located.trace).send(owner, message, budget);
             async move { (owner, call.await) }
         };
         let others = located.stores().filter(|owner| *owner != inner.me && inner.peers.up().is_up(*owner));
-        let mut replies: FuturesUnordered<_> = others.map(ask).collect();
+        let mut replies: FuturesUnordered<_> = others.map(call).collect();
 
         while let Some((owner, reply)) = replies.next().await {
-            match reply {
-                Ok(AttemptReply { seconds: Some(seconds), generation }) => {
-                    RequestLog::of(&inner.replica).insert(request.id, Sighting { seconds, generation });
-                }
+            let has_answered = match reply {
+                Ok(reply) => counts(reply),
                 // A member of the previous release has no log.
-                Ok(_) | Err(ExtensionError::Refused(_)) => {}
-                Err(ExtensionError::Call(_)) => continue,
-            }
-            answered.push(owner);
+                Err(ExtensionError::Refused(_)) => true,
+                Err(ExtensionError::Call(_)) => false,
+            };
+            answered.extend(has_answered.then_some(owner));
             if is_enough(&answered) {
                 return Ok(());
             }

@@ -72,7 +72,7 @@ pub(crate) use requests::list::{LocalListEntry, LocalListQuery, RangeQuery};
 pub(crate) use requests::read::{DigestRead, LocalRead};
 pub(crate) use requests::register::{Phase, Vote};
 pub(crate) use requests::request_log::{KeyMemory, LoggedRequest, RequestLog, Sighting};
-pub(crate) use requests::unconfirmed::{SkippedLookup, UnconfirmedVersions};
+pub(crate) use requests::unconfirmed::{OverwriteCheck, UnconfirmedVersions};
 pub(crate) use secondary::{IndexPhase, LocalIndexes};
 pub use shard::{MergeCause, MergeRequest};
 pub(crate) use upkeep::Upkeep;

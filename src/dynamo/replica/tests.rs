@@ -121,7 +121,7 @@ impl TestReplica {
             fallback_for: None,
             replaces: None,
             first_attempt: None,
-            skipped_lookup: None,
+            overwrite_check: None,
             expiry: crate::protocol::causality::ExpiryChange::Replace,
             behind: Duration::ZERO,
         }

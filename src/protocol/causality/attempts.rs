@@ -51,13 +51,14 @@ impl Object {
         self.has_replaced(attempt.dot) && !has_merged_it
     }
 
-    /// Returns whether this copy, which is that of actor `own`, lists the requests behind all versions after `since` that
-    /// its context covers. A client's context can cover versions whose state, and so whose request, has never arrived.
+    /// Returns whether this copy, which is that of actor `own`, lists the requests behind all versions that its context
+    /// covers, except those for which `is_earlier` holds. A client's context can cover versions whose state, and so whose
+    /// request, has never arrived.
     #[must_use]
-    pub fn knows_covered_requests(&self, own: ActorId, since: Stamp) -> bool {
+    pub fn knows_covered_requests(&self, own: ActorId, is_earlier: impl Fn(Dot) -> bool) -> bool {
         // The state in which an actor listed its latest request also listed the earlier ones.
         let is_known =
-            |latest: Dot| latest.actor == own || latest.stamp <= since || self.recent.with_dot(latest).is_some();
+            |latest: Dot| latest.actor == own || is_earlier(latest) || self.recent.with_dot(latest).is_some();
         self.context.iter().all(is_known)
     }
 

@@ -14,11 +14,11 @@ use crate::dynamo::coordinator::restart_retry::RestartRetry;
 use crate::dynamo::coordinator::state::{Coordinator, Inner};
 use crate::dynamo::coordinator::write_memory::WriteMemory;
 use crate::dynamo::peers::Silence;
-use crate::dynamo::replica::{LocalRead, SkippedLookup};
+use crate::dynamo::replica::{LocalRead, OverwriteCheck};
 use crate::kv::{Error, ErrorCode, ReadOptions, RepairMode};
 use crate::platform::env::{Bug, bugs};
 use crate::protocol::causality::mergeable::LONG_AGO;
-use crate::protocol::causality::{ExpiryChange, Supersedes, decode_head, encode_object};
+use crate::protocol::causality::{ExpiryChange, Supersedes, VersionVector, decode_head, encode_object};
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::retry::AttemptLookup;
@@ -90,6 +90,14 @@ impl Lookup {
     }
 }
 
+/// The result of [`Coordinator::catch_up`].
+#[derive(Default)]
+pub(super) struct CaughtUp {
+    /// The context that a successful read has returned.
+    pub(super) read: Option<VersionVector>,
+    _memory: RecordPermit,
+}
+
 /// Returns the time for which this owner of a key with siblings may have missed the touches of other owners.
 pub(super) fn time_behind(inner: &Inner, located: &ObjectRoute) -> Duration {
     if located.kind() != BucketKind::Siblings {
@@ -111,13 +119,14 @@ impl Coordinator {
         located: &ObjectRoute,
         write: &QuorumWrite,
         lookup: Lookup,
-    ) -> Result<RecordPermit, Error> {
+    ) -> Result<CaughtUp, Error> {
         if let Some(owner) = write.fallback_for {
             self.fetch_hints_for_deduplication(located, owner, write.deadline()).await;
-            return Ok(RecordPermit::default());
+            return Ok(CaughtUp::default());
         }
         if located.kind().data_type().is_none() {
-            return self.fetch_missing(located, write, lookup, false).await.map(|()| RecordPermit::default());
+            let read = self.fetch_missing(located, write, lookup, false).await?;
+            return Ok(CaughtUp { read, _memory: RecordPermit::default() });
         }
 
         let memory = WriteMemory::of(self);
@@ -129,7 +138,7 @@ impl Coordinator {
         let is_live = LocalCopy::of(found, self.inner.env.clock.wall()) == LocalCopy::Live;
         let is_missing = (self.inner.peers.has_incoming_hints() || !is_live)
             && !self.inner.env.buggify.breaks(bugs::UPDATE_TRUSTS_LOCAL_EXPIRY);
-        self.fetch_missing(located, write, lookup, is_missing).await.map(|()| permit)
+        self.fetch_missing(located, write, lookup, is_missing).await.map(|read| CaughtUp { read, _memory: permit })
     }
 
     /// Fetches an earlier attempt of a write with an idempotency key, and the expiry of a key whose write depends on it.
@@ -139,10 +148,10 @@ impl Coordinator {
         write: &QuorumWrite,
         lookup: Lookup,
         is_missing: bool,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<VersionVector>, Error> {
         let uses_expiry = write.expiry != ExpiryChange::Replace;
         if !is_missing && !uses_expiry && !lookup.reads() {
-            return Ok(());
+            return Ok(None);
         }
 
         let level =
@@ -153,8 +162,8 @@ impl Coordinator {
             };
             Box::pin(self.ask_for_other_attempts(located, request, level, write.deadline())).await
         };
-        let (fetched, asked) = join(self.fetch_other_copies(located, level, write), ask).await;
-        let fetched = fetched.and(asked);
+        let (fetched, asked) = join(self.look_up(located, level, write), ask).await;
+        let fetched = fetched.and_then(|read| asked.map(|()| read));
 
         // The update would remove the expired entries permanently, so ask every owner that may have extended the key.
         let restarts_key = is_missing && self.local_copy(located).await == LocalCopy::Expired;
@@ -174,23 +183,54 @@ impl Coordinator {
         };
         let needs_read = (restarts_key || uses_expiry || may_repeat) && !write.sloppy;
         if !needs_read || self.inner.env.buggify.injects(Bug::WriteAfterFailedRead) {
-            return Ok(());
+            return Ok(fetched.ok());
         }
 
-        fetched.map_err(|cause| {
+        fetched.map(Some).map_err(|cause| {
             let subject = if restarts_key || uses_expiry { "a later expiry" } else { "an earlier attempt" };
             let detail = format!("could not check the replicas for {subject}, so nothing was written: {cause}");
             self.refuse_for_now(ErrorCode::ReplicasFailed, detail)
         })
     }
 
-    /// Describes a write that skips its lookup to the storage thread.
-    pub(super) fn skipped_lookup(&self, located: &ObjectRoute, w: Level) -> SkippedLookup {
+    /// Reads the key for a write, and returns the context of the result.
+    async fn look_up(&self, located: &ObjectRoute, r: Level, write: &QuorumWrite) -> Result<VersionVector, Error> {
+        if write.logged_overwrite(located).is_none() || self.pairs_meet_quorums(located, write.w) {
+            return self.fetch_other_copies(located, r, write).await;
+        }
+
+        // Between two replies, another attempt can succeed and a later write follow it. A second read then finds that attempt.
+        let local = self.inner.replica.read(located.place.clone()).await.ok().flatten();
+        let known = local.and_then(|record| decode_head(&record).ok()).map(|head| head.context).unwrap_or_default();
+        let read = self.fetch_other_copies(located, r, write).await?;
+        if !known.covers_all(&read) {
+            self.fetch_other_copies(located, r, write).await?;
+        }
+        Ok(read)
+    }
+
+    /// Tells the storage thread how an overwrite has looked for its other attempts. `read` is the result of that lookup.
+    pub(super) fn overwrite_check(
+        &self,
+        located: &ObjectRoute,
+        write: &QuorumWrite,
+        lookup: Lookup,
+        read: Option<VersionVector>,
+    ) -> Option<OverwriteCheck> {
+        let read = match lookup {
+            Lookup::IfNeeded => None,
+            _ => Some(read.filter(|_| write.logged_overwrite(located).is_some())?),
+        };
+        Some(OverwriteCheck { read, pairs_meet_quorums: self.pairs_meet_quorums(located, write.w) })
+    }
+
+    /// Returns whether every quorum at `w` includes this owner, or else each of the others.
+    fn pairs_meet_quorums(&self, located: &ObjectRoute, w: Level) -> bool {
         let is_quorum_without = |pair: [StoreId; 2]| {
             self.write_requirement(located, w).is_ok_and(|acks| acks.feasible(|owner| !pair.contains(&owner)).is_ok())
         };
         let mut others = located.stores().filter(|owner| *owner != self.inner.me);
-        SkippedLookup { pairs_meet_quorums: !others.any(|owner| is_quorum_without([self.inner.me, owner])) }
+        !others.any(|owner| is_quorum_without([self.inner.me, owner]))
     }
 
     async fn local_copy(&self, located: &ObjectRoute) -> LocalCopy {
@@ -216,7 +256,13 @@ impl Coordinator {
     }
 
     /// Merges the result of a read at level `r` into the local copy, if that read succeeds in half the remaining time.
-    async fn fetch_other_copies(&self, located: &ObjectRoute, r: Level, write: &QuorumWrite) -> Result<(), Error> {
+    /// Returns the result's context.
+    async fn fetch_other_copies(
+        &self,
+        located: &ObjectRoute,
+        r: Level,
+        write: &QuorumWrite,
+    ) -> Result<VersionVector, Error> {
         let mut restart_retry = RestartRetry::new(self.now(), write.deadline());
         let found = loop {
             let options = self.read_before(write, r);
@@ -227,14 +273,14 @@ impl Coordinator {
             }
         };
 
-        let Some(object) = found.object else { return Ok(()) };
+        let Some(object) = found.object else { return Ok(VersionVector::new()) };
         let record = encode_object(&object);
-        if matches!(self.inner.replica.read_cached(&located.place), Some(Ok(Some(local))) if local == record) {
-            // The merge would change nothing, but would wait for a whole commit.
-            return Ok(());
+        // A merge that changes nothing would still wait for a whole commit.
+        if !matches!(self.inner.replica.read_cached(&located.place), Some(Ok(Some(local))) if local == record) {
+            let merge = located.repair_request(record, found.epoch);
+            self.inner.replica.merge(merge).await.map_err(|error| self.client_error(&error))?;
         }
-        let merge = located.repair_request(record, found.epoch);
-        self.inner.replica.merge(merge).await.map(drop).map_err(|error| self.client_error(&error))
+        Ok(object.context().clone())
     }
 
     /// Chooses the read level for detecting a duplicate request. A quorum finds more duplicates than a smaller W, but W

@@ -17,19 +17,18 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use self::catch_up::{Lookup, time_behind};
+use self::catch_up::{CaughtUp, Lookup, time_behind};
 pub(super) use self::driver::WriteDrivers;
 use self::task::{Acknowledged, WriteTask};
 use super::clock_retry;
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedWrite, QuorumWrite};
-use super::record_memory::RecordPermit;
 use super::replies::{level_error, not_applied_error};
 use super::state::{Coordinator, IdempotencyClaim};
 use super::withdrawal::{self, Withdrawal, forward_to_healthy_owner, is_withdrawn};
 use crate::dynamo::cluster::{Fenced, HiddenWrite, LayoutSnapshot, WriteFences};
 use crate::dynamo::peers::{Peers, Rank};
-use crate::dynamo::replica::{LocalWrite, ReplicaError};
+use crate::dynamo::replica::{LocalWrite, OverwriteCheck, ReplicaError};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::protocol::causality::mergeable::Command;
 use crate::protocol::causality::{self, Payload, Supersedes, VersionVector};
@@ -201,11 +200,19 @@ impl Coordinator {
         write: QuorumWrite,
         guard: impl Send + 'static,
     ) -> Result<CoordinatedWrite, Error> {
-        let Acknowledged { wrote, unseen } = self.version_and_replicate(located, write, guard).await?;
-        match unseen {
-            None => Ok(wrote),
-            Some(mut unseen) => Box::pin(unseen.replace(wrote)).await,
+        let (overwrite, level, deadline) = (write.logged_overwrite(&located), write.w, write.deadline());
+        let mut is_repeated = write.first_attempt.is_some();
+
+        let Acknowledged { mut wrote, located, unseen } = self.version_and_replicate(located, write, guard).await?;
+        if let Some(mut unseen) = unseen {
+            wrote = Box::pin(unseen.replace(wrote)).await?;
+            is_repeated |= unseen.has_met_other_attempt;
         }
+
+        if let Some(request) = overwrite.filter(|_| is_repeated || wrote.replayed) {
+            Box::pin(self.report_success(&located, request, level, deadline)).await?;
+        }
+        Ok(wrote)
     }
 
     /// Runs one round of a write: brings the local copy up to date, starts the write, and waits for its quorum.
@@ -225,11 +232,11 @@ impl Coordinator {
         }
 
         let idempotency_claim = write.request.map(|(id, _)| self.claim_idempotency_key(id)).transpose()?;
-        let mut _memory = RecordPermit::default();
+        let mut caught_up = CaughtUp::default();
         let lookup = Lookup::of(self, &located, &write);
         if lookup.reads() || write.fallback_for.is_none() && depends_on_expiry {
             // After a timeout, version assignment reports the failure.
-            _memory = Box::pin(withdrawal.prepare(self.catch_up(&located, &write, lookup), deadline))
+            caught_up = Box::pin(withdrawal.prepare(self.catch_up(&located, &write, lookup), deadline))
                 .await?
                 .unwrap_or_default();
         }
@@ -243,8 +250,9 @@ impl Coordinator {
         let located = Arc::new(located);
         let fences = WriteFences(&self.inner.layout_manager);
         fences.pass(&located.id.bucket, located.snapshot.newest(), || deadline).await?;
+        let overwrite_check = self.overwrite_check(&located, &write, lookup, caught_up.read.take());
         let answered =
-            self.start_write(&located, write, lookup, idempotency_claim, guard)?.await.unwrap_or_else(|_| {
+            self.start_write(&located, write, overwrite_check, idempotency_claim, guard)?.await.unwrap_or_else(|_| {
                 Err(Error::new(
                     ErrorCode::NotServing,
                     Outcome::Unknown,
@@ -262,13 +270,12 @@ impl Coordinator {
         &self,
         located: &Arc<ObjectRoute>,
         write: QuorumWrite,
-        lookup: Lookup,
+        overwrite_check: Option<OverwriteCheck>,
         idempotency_claim: Option<IdempotencyClaim>,
         guard: impl Send + 'static,
     ) -> Result<oneshot::Receiver<Result<Acknowledged, Error>>, Error> {
         let partition = located.place.partition;
-        let skipped_lookup = (lookup == Lookup::IfNeeded).then(|| self.skipped_lookup(located, write.w));
-        let local = LocalWrite { skipped_lookup, ..self.to_local_write(located, &write)? };
+        let local = LocalWrite { overwrite_check, ..self.to_local_write(located, &write)? };
         let counting = self.inner.layout_manager.in_flight().begin_quorum(partition);
         let pending = self.inner.replica.queue_write(local).map_err(|fault| self.client_error(&fault))?;
         if write.fallback_for.is_some() {

@@ -16,7 +16,7 @@ use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::replies::{classify_replica_error, votes_needed};
 use crate::dynamo::coordinator::state::time_left;
 use crate::dynamo::coordinator::withdrawal::{Interrupted, Withdrawal};
-use crate::dynamo::replica::{PendingWrite, ReplicaError, RequestLog, VersionedWrite};
+use crate::dynamo::replica::{LocalWrite, PendingWrite, ReplicaError, RequestLog, VersionedWrite};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{BoxFuture, rare_paths};
 use crate::protocol::quorum::{Level, NoVote, PutAction, PutCore};
@@ -117,9 +117,11 @@ impl WriteTask {
         let Self { coordinator, located, write, .. } = &*self;
         let withdrawal = Withdrawal { coordinator, located, level: write.w };
         // After a timeout, version assignment reports the failure.
-        withdrawal.prepare(coordinator.catch_up(located, write, Lookup::AtWriteLevel), write.deadline()).await?;
+        let lookup = Lookup::AtWriteLevel;
+        let caught_up = withdrawal.prepare(coordinator.catch_up(located, write, lookup), write.deadline()).await?;
 
-        let local = coordinator.to_local_write(located, write)?;
+        let overwrite_check = coordinator.overwrite_check(located, write, lookup, caught_up.and_then(|up| up.read));
+        let local = LocalWrite { overwrite_check, ..coordinator.to_local_write(located, write)? };
         coordinator.inner.replica.queue_write(local).map_err(|fault| coordinator.client_error(&fault))
     }
 

@@ -57,6 +57,7 @@ pub(super) enum Event {
 /// A write that has its quorum.
 pub(super) struct Acknowledged {
     pub(super) wrote: CoordinatedWrite,
+    pub(super) located: Arc<ObjectRoute>,
     pub(super) unseen: Option<Box<Unseen>>,
 }
 
@@ -95,7 +96,8 @@ impl WriteTask {
         let explain = self.located.explain(core.recorder(), self.explain_from, || self.coordinator.now());
         let result = match action {
             PutAction::Answer(counted) => check_quorum(&self.coordinator.inner.metrics, "I-ACK", counted).map(|()| {
-                Acknowledged { wrote: self.success(versioned, counted, explain), unseen: Unseen::of(self, versioned) }
+                let (wrote, located) = (self.success(versioned, counted, explain), Arc::clone(&self.located));
+                Acknowledged { wrote, located, unseen: Unseen::of(self, versioned) }
             }),
             PutAction::Fail { why, counted } => {
                 Err(Error { explain: explain.map(Box::new), ..self.failure(why, counted, core) })

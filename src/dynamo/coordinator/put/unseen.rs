@@ -7,6 +7,9 @@
 //! replicas which siblings they had before the first, and replaces only these. If a replica cannot tell, the coordinator
 //! asks [other owners](super::witnesses), or else waits for the doubtful siblings to be gone.
 //!
+//! Nor may it erase a write that has followed the success of another attempt. Such an attempt reports to a quorum before it
+//! responds. So the coordinator first fixes what it will replace, and then asks a quorum for that report.
+//!
 //! An update of a counter, set or map takes a second round if an ack shows that it or a concurrent one has missed a new
 //! expiry or a delete. That round is an empty update, which adopts either.
 
@@ -47,6 +50,8 @@ pub(super) struct Unseen {
     unanswered: Vec<StoreId>,
     /// The siblings at the first sign that the write was replaced. They include every earlier write that is left.
     possibly_earlier: OnceLock<Vec<Dot>>,
+    /// Whether an owner's copy has shown another attempt of the request.
+    pub(super) has_met_other_attempt: bool,
 }
 
 /// The reason that an attempt at the second round has failed.
@@ -102,6 +107,7 @@ impl Unseen {
             differing: task.differing.clone(),
             unanswered: Vec::new(),
             possibly_earlier: OnceLock::new(),
+            has_met_other_attempt: false,
         }))
     }
 
@@ -184,6 +190,7 @@ impl Unseen {
         for copy in &copies {
             merged.merge(copy, &located.rules);
         }
+        self.has_met_other_attempt |= self.write.request.is_some_and(|(id, _)| merged.has_several_attempts(id));
 
         let Some(write) = self.second_write(&located, &merged, &copies).await? else { return Ok(None) };
         Ok(Some(coordinator.version_and_replicate(located, write, guard).await?.wrote))
@@ -216,18 +223,27 @@ impl Unseen {
             None => return self.repair(located, merged, copies).await.map(|()| None),
         }
 
-        if located.kind().data_type().is_none() && self.is_copy(merged) {
+        if located.kind().data_type().is_none() && self.is_copy() {
             let detail = "another copy of this request was applied, and later writes may have followed it";
             return Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail).into());
+        }
+
+        if let Some(request) = self.write.logged_overwrite(located) {
+            if write.is_blind_delete() {
+                write.supersedes = Supersedes::Covered(merged.context().clone());
+            }
+            if self.coordinator.has_succeeded_elsewhere(located, request, &self.write).await? {
+                return Ok(None);
+            }
         }
         Ok(Some(write))
     }
 
     /// Returns whether the write claims to be a first attempt, and is not the only one. Its caller may have finished long
     /// ago, so it must replace nothing more (I-ONCE).
-    fn is_copy(&self, merged: &Object) -> bool {
-        let QuorumWrite { request, lookup, first_attempt, .. } = self.write;
-        let is_repeated = self.first.replayed || request.is_some_and(|(id, _)| merged.has_several_attempts(id));
+    fn is_copy(&self) -> bool {
+        let QuorumWrite { lookup, first_attempt, .. } = self.write;
+        let is_repeated = self.first.replayed || self.has_met_other_attempt;
         is_repeated && lookup == AttemptLookup::UnlessMerged && first_attempt.is_none()
     }
 

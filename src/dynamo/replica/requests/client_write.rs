@@ -9,7 +9,7 @@ use crate::dynamo::replica::hints::HintWork;
 use crate::dynamo::replica::identity::{DotSource, WriteBlockReason};
 use crate::dynamo::replica::place::Place;
 use crate::dynamo::replica::shard::{Loaded, Shard};
-use crate::dynamo::replica::{Claim, KeyMemory, LoggedRequest, ReplicaError, SkippedLookup};
+use crate::dynamo::replica::{Claim, KeyMemory, LoggedRequest, OverwriteCheck, ReplicaError};
 use crate::protocol::causality::mergeable::{Command, Rejection, Writer};
 use crate::protocol::causality::{
     self, Dot, ExpiryChange, MergeRules, MintedWrite, NodeClock, Object, Supersedes, digest_of_record, encode_object,
@@ -20,7 +20,7 @@ use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{ActorId, Digest, Mono, Stamp, StoreId, Wall};
 
 /// A client's write in a shard's queue, which is to get a version (dot) and be stored.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct LocalWrite {
     pub(crate) place: Place,
     /// The new value and the versions it supersedes.
@@ -42,7 +42,7 @@ pub(crate) struct LocalWrite {
     pub(crate) replaces: Option<Dot>,
     /// For a retry, the time since which the object must remember all requests.
     pub(crate) first_attempt: Option<FirstAttempt>,
-    pub(crate) skipped_lookup: Option<SkippedLookup>,
+    pub(crate) overwrite_check: Option<OverwriteCheck>,
     pub(crate) expiry: ExpiryChange,
     /// The time for which this replica may have missed touches. A value that expired since then may be live elsewhere.
     pub(crate) behind: Duration,
@@ -116,7 +116,8 @@ impl Shard {
             self.leads.record(&write.place.stored, &entry.object, &minted.object);
             write.logged_request().into_iter().for_each(|request| self.requests.record(request));
             if !write.rules.last_write_wins && !write.is_update() {
-                self.unconfirmed.insert(minted.dot);
+                let has_read = write.overwrite_check.as_ref().is_some_and(|check| check.read.is_some());
+                self.unconfirmed.insert(minted.dot, has_read);
             }
             self.store_write(entry, &minted, write);
         }
@@ -177,7 +178,8 @@ impl Shard {
             return Ok(VersionedWrite::encode(local.clone(), dot, true, epoch));
         }
 
-        self.check_skipped_lookup(local, write)?;
+        let narrowed = self.check_overwrite(local, write)?;
+        let write = narrowed.as_deref().unwrap_or(write);
 
         if change.payload.value.is_some()
             && self.health.disk_space().is_below_reserve()
@@ -258,17 +260,20 @@ impl Shard {
         Ok(None)
     }
 
-    /// Fails if a write that has skipped its lookup could be a late copy that replaces a later write (I-ONCE).
-    fn check_skipped_lookup(&self, local: &Object, write: &LocalWrite) -> Result<(), ReplicaError> {
-        let Some(skipped) = write.skipped_lookup else { return Ok(()) };
+    /// Keeps a write without a context from replacing one that has followed another attempt's success (I-ONCE). If that
+    /// could happen, it fails if the write has skipped its lookup, and otherwise returns one that replaces only what that found.
+    fn check_overwrite(&self, local: &Object, write: &LocalWrite) -> Result<Option<Box<LocalWrite>>, ReplicaError> {
+        let Some(check) = &write.overwrite_check else { return Ok(None) };
         let own = self.identity.actor_id(write.place.partition);
         let FirstAttempt(since) =
             FirstAttempt::of_age(write.rules.idempotency_window, self.env.clock.wall(), self.drift);
-        if self.unconfirmed.allow(skipped, local, own, Stamp::at(since)) {
-            Ok(())
-        } else {
-            Err(ReplicaError::NeedsLookup)
+        if self.unconfirmed.allow(check, local, own, Stamp::at(since)) {
+            return Ok(None);
         }
+
+        let mut narrowed = Box::new(write.clone());
+        narrowed.change.supersedes = Supersedes::Covered(check.read.clone().ok_or(ReplicaError::NeedsLookup)?);
+        Ok(Some(narrowed))
     }
 
     /// Returns the wall time of a write and the next reading of the node's clock, which the stored lease covers.

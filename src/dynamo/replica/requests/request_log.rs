@@ -19,8 +19,9 @@ use crate::protocol::types::{Mono, Stamp, Wall};
 
 /// Number of requests in each half of the log. A full half takes 4.25 MiB.
 const HALF: usize = 229_000;
-/// The bit of an ID that is inverted for a rejection. The [`KeyMemory`] and the delimiter change others.
+/// The bits of an ID that are inverted for an outcome. The [`KeyMemory`] and the delimiter change others.
 const REJECTED: u64 = 1 << 4;
+const SUCCEEDED: u64 = 1 << 5;
 
 #[expect(clippy::disallowed_types, reason = "the hasher has fixed keys, and nothing iterates over the map")]
 type Half = std::collections::HashMap<u64, Sighting, BuildHasherDefault<DefaultHasher>>;
@@ -53,8 +54,13 @@ impl LoggedRequest {
     }
 
     /// Returns the entry which shows that the key's state has rejected the request.
-    const fn rejection(self) -> Self {
-        Self { id: self.id ^ REJECTED, ..self }
+    pub(crate) const fn rejection(self) -> u64 {
+        self.id ^ REJECTED
+    }
+
+    /// Returns the entry which shows that one of the request's several attempts has succeeded.
+    pub(crate) const fn success(self) -> u64 {
+        self.id ^ SUCCEEDED
     }
 
     pub(crate) fn at(id: u64, memory: KeyMemory, place: &Place) -> Self {
@@ -85,8 +91,8 @@ struct Inner {
     halves: Mutex<[Half; 2]>,
     /// Keeps a client from choosing IDs that collide in the maps.
     salt: u64,
-    /// The time until which the log lacks requests that matter, because the process has restarted.
-    incomplete_until: Mono,
+    started: Mono,
+    has_restarted: bool,
     window: Duration,
     drift: Duration,
     env: Env,
@@ -97,7 +103,8 @@ impl RequestLog {
         Self(Arc::new(Inner {
             halves: Mutex::default(),
             salt,
-            incomplete_until: if has_restarted { env.clock.now() + MAX_REPEAT_DELAY } else { Mono(0) },
+            started: env.clock.now(),
+            has_restarted,
             window: options.idempotency_window,
             drift: options.max_clock_drift,
             env: env.clone(),
@@ -108,8 +115,13 @@ impl RequestLog {
         &replica.inner.requests
     }
 
+    pub(crate) fn uptime(&self) -> Duration {
+        self.0.env.clock.now().since(self.0.started)
+    }
+
+    /// Returns whether the log lacks requests whose copies can still arrive.
     pub(crate) fn has_just_restarted(&self) -> bool {
-        self.0.env.clock.now() < self.0.incomplete_until
+        self.0.has_restarted && self.uptime() < MAX_REPEAT_DELAY
     }
 
     /// Records that a request is being stored.
@@ -117,14 +129,14 @@ impl RequestLog {
         self.record_at(request, self.0.env.clock.wall());
     }
 
-    /// Records that an owner has rejected the request with this ID.
-    pub(crate) fn record_rejection(&self, id: u64) {
-        self.record(LoggedRequest { id, generation: 0 }.rejection());
+    /// Records a request's [rejection](LoggedRequest::rejection) or [success](LoggedRequest::success).
+    pub(crate) fn record_outcome(&self, entry: u64) {
+        self.record(LoggedRequest { id: entry, generation: 0 });
     }
 
     /// Returns whether an attempt was rejected. Its client relies on that, so a copy must not apply to a later state.
     pub(crate) fn was_rejected(&self, request: LoggedRequest) -> bool {
-        self.find(request.rejection().id).is_some()
+        self.find(request.rejection()).is_some()
     }
 
     /// Records the requests that the merge of `incoming` brings to the `stored` object.

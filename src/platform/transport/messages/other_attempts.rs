@@ -20,6 +20,9 @@ pub(crate) struct AttemptReply {
     /// A hash of the bucket generation in which it was stored.
     #[prost(uint32, tag = "2")]
     pub(crate) generation: u32,
+    /// The time for which the owner has kept its log.
+    #[prost(uint64, tag = "3")]
+    pub(crate) uptime_ms: u64,
 }
 
 impl Extension for QueryAttempt {
@@ -27,14 +30,14 @@ impl Extension for QueryAttempt {
     type Reply = AttemptReply;
 }
 
-/// Reports that the state of a key has rejected a request.
+/// Adds the entry for a request's rejection or success to an owner's log.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct ReportRejection {
+pub(crate) struct ReportOutcome {
     #[prost(fixed64, tag = "1")]
-    pub(crate) request: u64,
+    pub(crate) entry: u64,
 }
 
-impl Extension for ReportRejection {
-    const NAME: &'static str = "write.rejected";
+impl Extension for ReportOutcome {
+    const NAME: &'static str = "write.outcome";
     type Reply = ();
 }
