@@ -113,8 +113,7 @@ impl BucketHandle {
         self.with(self.overrides)
     }
 
-    /// Replaces the key's value. If the bucket keeps siblings, this first reads the key's context, and a concurrent
-    /// write survives as a sibling.
+    /// Replaces the key's value. If the bucket keeps siblings, a concurrent write can survive as one.
     pub async fn put(&self, key: &str, value: impl Into<Value>) -> Result<(), HandleError> {
         self.replace(key, Some(value.into())).await
     }
