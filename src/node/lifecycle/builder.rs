@@ -576,6 +576,12 @@ pub(crate) fn open_damaged_storage(
     Ok((Box::new(storage), refusal))
 }
 
+/// Opens a damaged store read-only, without the writes from the first damaged part of its log on.
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+pub(crate) fn open_storage_before_damage(path: &std::path::Path) -> Result<Box<dyn Storage>, StorageError> {
+    Ok(Box::new(crate::platform::storage::rocks::RocksStorage::open_before_damage(path)?))
+}
+
 /// Creates a store for a command's temporary data.
 #[cfg(feature = "backup")]
 pub(crate) fn open_scratch_storage(path: &std::path::Path) -> Result<Box<dyn Storage>, StorageError> {

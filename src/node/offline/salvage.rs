@@ -8,8 +8,8 @@ use thiserror::Error;
 
 use crate::dynamo::cluster::stored_chain;
 use crate::dynamo::replica::copied_from;
-use crate::dynamo::replica::salvage::{SalvageCounts, salvage as copy_readable};
-use crate::node::lifecycle::builder::{open_damaged_storage, open_storage};
+use crate::dynamo::replica::salvage::{GcStates, SalvageCounts, salvage as copy_readable};
+use crate::node::lifecycle::builder::{open_damaged_storage, open_storage, open_storage_before_damage};
 use crate::platform::storage::directories::{
     DAMAGED_PREFIX, SALVAGED, STORE, finish_salvage, make_private, remove_if_present, sync, with_path,
 };
@@ -53,6 +53,8 @@ pub(crate) fn salvage(data_dir: &Path) -> Result<Option<Salvaged>, SalvageError>
     }
     check_owner(&data_dir.join(STORE))?;
     make_private(data_dir, None);
+    // If this fails and the next step does not, no GC round is known to be complete.
+    let gc_states = open_storage_before_damage(data_dir).and_then(|intact| GcStates::of(&*intact)).unwrap_or_default();
     let (source, refusal) = open_damaged_storage(data_dir)?;
     let layout = stored_layout(&*source).ok_or(SalvageError::NoIdentity)?;
 
@@ -62,7 +64,7 @@ pub(crate) fn salvage(data_dir: &Path) -> Result<Option<Salvaged>, SalvageError>
     remove_if_present(&finished)?;
     check_space(&*source)?;
 
-    let copied = build_copy(&*source, &layout, &staging, &finished);
+    let copied = build_copy(&*source, gc_states, &layout, &staging, &finished);
     remove_if_present(&staging)?;
     let has_peers = layout.members().len() > 1;
     Ok(Some(Salvaged { counts: copied?, refusal, original: install(data_dir)?, has_peers }))
@@ -92,6 +94,7 @@ fn check_space(source: &dyn Storage) -> Result<(), SalvageError> {
 /// Builds the new store under `staging` and moves it to `finished` once it is durable.
 fn build_copy(
     source: &dyn Storage,
+    gc_states: GcStates,
     layout: &Layout,
     staging: &Path,
     finished: &Path,
@@ -104,7 +107,7 @@ fn build_copy(
         None,
     )?;
 
-    let counts = copy_readable(source, &*target, layout.grid())?;
+    let counts = copy_readable(source, gc_states, &*target, layout.grid())?;
     target.maintenance().map_or(Ok(()), Maintenance::flush_buffers)?;
     drop(target);
     with_path(finished, fs::rename(staging.join(STORE), finished))?;

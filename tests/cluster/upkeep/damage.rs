@@ -11,9 +11,9 @@ use quorate::platform::storage::rocks::{RocksOptions, RocksStorage};
 use quorate::protocol::quorum::Level;
 use quorate::protocol::ring::Grid;
 
-use super::{admin, cluster, count, files, has_warning, id, put, until, value};
+use super::{admin, cluster, count, delete, files, has_warning, id, put, until, value};
 use crate::support::cpu;
-use crate::support::data::write;
+use crate::support::data::{read, write};
 use crate::support::process::{quorate, stderr};
 use crate::support::server::{Server, start_all};
 
@@ -127,6 +127,57 @@ async fn corrupt_log_is_kept_and_the_writes_behind_the_damage_are_salvaged() {
     let kept = count(server, 0..KEYS, SIZE).await;
     assert!((267..300).contains(&kept), "at most one 32 KiB block is lost, but {kept} keys are left");
     put(server, KEYS..KEYS + 1, SIZE).await;
+}
+
+/// Deletes a key, and waits until each node has collected `total` tombstones.
+async fn delete_and_collect(servers: &[Server], key: u64, total: u64) {
+    delete(&servers[0], key..key + 1).await;
+    for server in servers {
+        until("the tombstone is collected", async || {
+            servers
+                .iter()
+                .for_each(|server| assert!(admin(server, &["workers", "run", "collection"]).status.success()));
+            server.client().tombstones().await.unwrap().collected == total
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn salvage_revives_no_value_whose_delete_and_gc_were_in_the_damaged_log() {
+    let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
+    let mut servers = cluster(3, root.path());
+    for server in &mut servers {
+        server.set("cluster.partitions", "1");
+        server.set("cluster.idempotency.window", "1s");
+        server.set("node.collect.linger", "1s");
+    }
+    start_all(&mut servers).await;
+    put(&servers[0], 0..2, SIZE).await;
+
+    let store = servers[2].directory.join("store");
+    let log = files(&store).filter(|path| path.extension() == Some("log".as_ref())).max().unwrap();
+    let log_size = || fs::read(&log).unwrap().len();
+    let start = log_size();
+    delete_and_collect(&servers, 0, 1).await;
+    // These move the next round, which makes the node's GC state look current, beyond the damaged block.
+    put(&servers[0], 2..10, SIZE).await;
+    let end = log_size();
+    put(&servers[0], 10..60, SIZE).await;
+    delete_and_collect(&servers, 1, 2).await;
+    put(&servers[0], 60..61, SIZE).await;
+    delete_and_collect(&servers, 60, 3).await;
+
+    servers[2].kill();
+    let mut bytes = fs::read(&log).unwrap();
+    bytes[start..end].fill(0xaa);
+    fs::write(&log, bytes).unwrap();
+    assert!(stderr(&salvage(&servers[2])).contains("writes was skipped"));
+    start_and_sync(&mut servers[2], 3).await;
+
+    let answer = servers[2].client().get(id(0), read(Level::All)).await.unwrap();
+    assert!(answer.siblings.iter().all(|sibling| sibling.value.is_none()), "the deleted value has returned");
+    assert_eq!(count(&servers[2], 2..60, SIZE).await, 58);
 }
 
 #[tokio::test]

@@ -3,6 +3,10 @@
 //! The copy may lack acknowledged writes, so it is marked as rolled back: the node writes under a new incarnation
 //! (I-MINT) and resyncs each partition before it counts toward read quorums. The index and the Merkle leaves are rebuilt
 //! from the records.
+//!
+//! A skipped part of the log may contain a delete and the GC of its tombstone, which leaves the value with nothing to
+//! supersede it. So the copy gets the GC states from before the damage. Wherever a round has been sealed since, the node is
+//! then rolled back past GC, and replaces its copy of the partition (`docs/decisions/0025`).
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{self, Included, Unbounded};
@@ -34,8 +38,23 @@ pub(crate) struct SalvageCounts {
     pub(crate) unreadable_hint_ranges: u64,
 }
 
-/// Copies `from` into the empty store `to`. Fails if any node state is unreadable.
-pub(crate) fn salvage(from: &dyn Storage, to: &dyn Storage, grid: Grid) -> Result<SalvageCounts, StorageError> {
+/// The stored GC states of a store's partitions.
+#[derive(Default)]
+pub(crate) struct GcStates(Vec<(Bytes, Bytes)>);
+
+impl GcStates {
+    pub(crate) fn of(storage: &dyn Storage) -> Result<Self, StorageError> {
+        meta_keys::scan(storage, meta_keys::GC_STATES).collect::<Result<_, _>>().map(Self)
+    }
+}
+
+/// Copies `from` into the empty store `to`, with other GC states. Fails if any node state is unreadable.
+pub(crate) fn salvage(
+    from: &dyn Storage,
+    gc_states: GcStates,
+    to: &dyn Storage,
+    grid: Grid,
+) -> Result<SalvageCounts, StorageError> {
     let copy = |keyspace, key: Bytes, value: Bytes| {
         let mut batch = Batch::new();
         batch.put(keyspace, key, value);
@@ -43,8 +62,11 @@ pub(crate) fn salvage(from: &dyn Storage, to: &dyn Storage, grid: Grid) -> Resul
     };
     for entry in from.scan(Keyspace::Meta, Unbounded, Bound::Excluded(meta_keys::CHANGE_LOGS)) {
         let (key, value) = entry?;
-        copy(Keyspace::Meta, key, value)?;
+        if !key.starts_with(meta_keys::GC_STATES) {
+            copy(Keyspace::Meta, key, value)?;
+        }
     }
+    gc_states.0.into_iter().try_for_each(|(key, state)| copy(Keyspace::Meta, key, state))?;
 
     let mut counts = copy_objects(from, to, grid)?;
     counts.unreadable_hint_ranges = scan_readable(from, Keyspace::Hints, |key, hint| copy(Keyspace::Hints, key, hint))?;
