@@ -153,7 +153,7 @@ pub mod admin {
         kv::admin::{
             Addresses, BucketDetails, BucketList, BucketStatistics, BucketView, Buckets, CacheView, ChangeView,
             ClockConfirmation, ConfirmedClock, DiskFault, DiskFaultView, DrainView, FaultKind, FaultRequest, FaultView,
-            FaultsView, GcBlocker, GuardRails, HealthWarning, HintTarget, HintsLeft, HintsView, HintsWaited,
+            FaultsView, GcBlocker, GuardRails, HealthWarning, HintTarget, HintsLeft, HintsView, HintsWaited, InitView,
             MemberView, Members, OlderRing, Overlap, OwnerView, Owners, PartitionView, Placement, Precondition,
             PurgeOptions, Reachability, RegionView, RegionsView, RepairBegun, RepairRequest, RepairView, RingView,
             ScrubView, SnapshotBegun, SnapshotMember, SnapshotRequest, SnapshotView, SnapshotsView, StalenessCounts,

@@ -25,8 +25,8 @@ use crate::kv::admin::layouts::{
 };
 use crate::kv::admin::{
     ClockConfirmation, ConfirmedClock, DiskFault, DiskFaultView, DrainView, FaultRequest, FaultsView, HintsView,
-    HintsWaited, Members, Owners, RegionsView, RepairBegun, RepairRequest, RingView, SnapshotBegun, SnapshotRequest,
-    SnapshotsView, StalenessView, Status, TombstonesView, WorkerCommand, WorkerView, WorkersView,
+    HintsWaited, InitView, Members, Owners, RegionsView, RepairBegun, RepairRequest, RingView, SnapshotBegun,
+    SnapshotRequest, SnapshotsView, StalenessView, Status, TombstonesView, WorkerCommand, WorkerView, WorkersView,
 };
 use crate::kv::cache::CacheKv;
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
@@ -392,6 +392,13 @@ impl Client {
         let request = self.admin_request(method, "/admin/drain")?;
         // No failover, which would drain the wrong node.
         self.fetch_json(Route::Admin(&self.inner.admin[..1]), request).await
+    }
+
+    /// Creates a new cluster from the seeds of the node at the first admin endpoint, as `quorate init` does.
+    pub async fn init(&self) -> Result<InitView, Error> {
+        let request = self.admin_request(Method::POST, "/admin/init")?;
+        // No failover, because a node that cannot be reached may have the cluster's data.
+        decode_json(&self.execute(Route::Admin(&self.inner.admin[..1]), request, MAX_TIMEOUT, false, false).await?)
     }
 
     /// Vouches for the clock of the node at the first admin endpoint; see

@@ -11,12 +11,14 @@ use super::{Builder, Config, ConfigError, Node, NodeEvent, NodeOptions, StartErr
 use crate::dynamo::cluster::{AutoLayout, FleetMemory, GossipSnapshot, JoinState, LayoutManager};
 use crate::dynamo::repair::{self, Hints, Repaired, Scope, Scrub, Transfers};
 use crate::dynamo::replica::Replica;
+use crate::kv::admin::InitView;
 use crate::kv::{BucketHandle, Error, HandleError};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::Storage;
 use crate::platform::transport::Transport;
 use crate::protocol::causality::TokenKeys;
+use crate::protocol::ring::bootstrap::FoundingRule;
 
 impl Node {
     /// Returns a builder for configuring and starting a node.
@@ -34,13 +36,14 @@ impl Node {
         storage: Arc<dyn Storage>,
         transport: Arc<dyn Transport>,
     ) -> Result<Self, StartError> {
-        Self::start_with_options(env, config, NodeOptions::default(), storage, transport)
+        Self::start_with_options(env, config, NodeOptions::default(), FoundingRule::AnySeeds, storage, transport)
     }
 
     pub(crate) fn start_with_options(
         env: Env,
         config: Config,
         options: NodeOptions,
+        founding: FoundingRule,
         storage: Arc<dyn Storage>,
         transport: Arc<dyn Transport>,
     ) -> Result<Self, StartError> {
@@ -53,6 +56,7 @@ impl Node {
             transport,
             fault_injection: None,
             fleet_memory: FleetMemory::default(),
+            founding,
         })
     }
 
@@ -61,11 +65,24 @@ impl Node {
         BucketHandle::new(self.clone(), name)
     }
 
+    /// Creates a new cluster from fewer than three seeds, as `quorate init` does. Beyond loopback they wait for this call,
+    /// on any one of them. It changes nothing if this node has or finds a cluster.
+    ///
+    /// **Call it only for a cluster's first start**, never at every start: a seed that has lost its disk and cannot reach
+    /// the members would create a second cluster.
+    ///
+    /// It waits without a time limit for all seeds to answer, and dropping the future withdraws the request. It fails if
+    /// the node [knows that its cluster exists](Builder::cluster_exists) but has reached no member, or refuses to serve.
+    pub async fn init(&self) -> Result<InitView, Error> {
+        let state = Arc::clone(&self.services().state);
+        super::admin::init::init(&state).await
+    }
+
     /// Waits until this node is ready: the members that it can reach consider it up, and its replicas count toward
     /// quorums. In a rolling restart, the next node may then be stopped. Fails if the node refuses to join or stops.
     ///
-    /// There is no time limit. A new cluster waits for its seeds, and a new or emptied node for its data. Members that
-    /// are down delay it by 5 seconds, or 15 if all are. [`NodeView::ready`] gives the reason for the wait, and
+    /// There is no time limit. A new cluster waits for its seeds, and perhaps for [`Node::init`]. A new or emptied node
+    /// waits for its data. Members that are down delay it by 5 seconds, or 15 if all are. [`NodeView::ready`] gives the reason for the wait, and
     /// [`NodeView::readiness_gaps`] lists what a ready node lacks.
     ///
     /// [`NodeView::ready`]: crate::kv::admin::NodeView::ready

@@ -36,7 +36,6 @@ use crate::platform::storage::flush_delay::FlushDelay;
 use crate::platform::transport::Transport;
 use crate::protocol::causality::TokenKeys;
 use crate::protocol::ring::Layout;
-use crate::protocol::ring::bootstrap::seedless;
 use crate::protocol::types::Setting;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{StoreId, Wall};
@@ -191,18 +190,11 @@ impl NodeState {
         *keys = Some(Arc::new(TokenKeys::new(&secrets)));
     }
 
-    /// Returns whether the settings would let this node create a cluster by itself if it lost its disk.
-    pub(super) fn may_bootstrap_alone(&self) -> bool {
-        let Config { node, .. } = &self.config;
-        seedless(&node.seeds, &node.peer_address) && !self.options.load().cluster_exists
-    }
-
     pub(super) fn publish_heartbeat_flags(&self) {
         let read_only = self.replica.health().is_read_only();
         // All owners of a key may be leaving, and one must coordinate its writes.
         let draining = self.is_draining() && !self.is_leaving.get();
         let blocks_writes = self.replica.identity().write_block_reason().is_some();
-        let seedless = self.may_bootstrap_alone();
         let deletes_only = self.replica.health().disk_space().is_below_reserve();
         let needs_recovery = !self.replica.health().unsynced().is_empty();
         let pauses = self.worker_registry.all().iter().any(repair::Worker::is_paused);
@@ -215,7 +207,6 @@ impl NodeState {
             blocks_writes,
             read_only,
             draining,
-            seedless,
             deletes_only,
             needs_recovery,
             pauses,

@@ -35,6 +35,7 @@ use crate::platform::storage::{Durability, Keyspace, Storage};
 use crate::platform::transport::Transport;
 use crate::protocol::causality::{MAX_CONTEXT_LEN, TokenKeys, TokenKind, VersionVector};
 use crate::protocol::ring::Grid;
+use crate::protocol::ring::bootstrap::FoundingRule;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Incarnation, ObjectId, whole_micros};
 
@@ -396,7 +397,10 @@ impl Cluster {
             }
             None => {
                 let options = self.inner.machines.lock()[machine].options.clone();
-                span.in_scope(|| Node::start_with_options(env.clone(), config, options, storage, transport))
+                // A cluster of one or two machines starts without an operator, as on loopback.
+                let is_small = self.inner.setup.nodes < 3;
+                let founding = if is_small { FoundingRule::AnySeeds } else { FoundingRule::ThreeSeedsOrInit };
+                span.in_scope(|| Node::start_with_options(env.clone(), config, options, founding, storage, transport))
             }
         };
         let node = match started {

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use quorate::kv::admin::Status;
+use quorate::kv::admin::{NodeView as _, Status};
 use quorate::options::{ReadOptions, WriteOptions};
-use quorate::{Bucket, Key, Kv as _, ObjectId};
+use quorate::{Bucket, ErrorCode, Key, Kv as _, Node, ObjectId};
 
 use crate::linearizable::{TIMEOUT, wait_until};
 use crate::support::cpu;
@@ -20,6 +20,17 @@ fn three_nodes(root: &Path, seeds: usize) -> Vec<Server> {
         server.set("cluster.partitions", "16");
     }
     servers
+}
+
+/// Makes the nodes count as listening beyond loopback, through a form of 127.0.0.1 that may be another machine's name.
+fn advertise_beyond_loopback(servers: &mut [Server], root: &Path) {
+    let secret = root.join("secret");
+    std::fs::write(&secret, "the secret of a test cluster").unwrap();
+    for server in servers {
+        server.set("cluster.secret_file", secret.to_str().unwrap());
+        server.set("node.advertise", &format!("127.1:{}", server.ports.peer));
+        server.seeds.iter_mut().for_each(|seed| *seed = seed.replace("127.0.0.1", "127.1"));
+    }
 }
 
 fn id(key: &'static str) -> ObjectId {
@@ -105,22 +116,114 @@ async fn first_node_without_seeds_rejoins_after_a_reset_and_with_a_new_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn first_node_without_seeds_that_knows_of_no_cluster_gives_the_members_time_to_connect() {
+async fn only_seed_with_a_new_disk_creates_no_cluster_and_rejoins() {
     let _cpu = cpu::exclusive().await;
     let root = tempfile::tempdir().unwrap();
-    let mut servers = three_nodes(root.path(), 0);
+    let mut servers = three_nodes(root.path(), 3);
+    advertise_beyond_loopback(&mut servers, root.path());
     start_with_old_key(&mut servers).await;
 
+    pause(&servers[1]).await;
+    pause(&servers[2]).await;
     servers[0].kill();
     servers[0].wipe();
+    servers[0].seeds.truncate(1);
     servers[0].start();
-    wait_for_reason(&servers[0], "belongs to an existing cluster").await;
+    wait_for_reason(&servers[0], "quorate init").await;
+    let refused = servers[0].client().put(id("new"), "v".into(), WriteOptions::default()).await.unwrap_err();
+    assert_eq!(refused.code, ErrorCode::NotServing);
 
-    servers[0].kill();
-    servers[0].set("node.membership.cluster_exists", "true");
-    servers[0].start();
+    let doctor = ["doctor", "--endpoint", &servers[0].client_address(), "--admin", &servers[0].admin_address()];
+    let findings = stdout(&quorate(doctor).output().unwrap());
+    assert!(findings.contains("is not serving clients") && !findings.contains("all 0 answer"), "{findings}");
+
+    servers[1..].iter().for_each(|survivor| survivor.signal("CONT"));
     servers[0].wait_until_ready().await;
     assert!(has(&servers[0], "old").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_seeds_create_a_cluster_after_init_on_either() {
+    let _cpu = cpu::shared().await;
+    for target in 0..2 {
+        let root = tempfile::tempdir().unwrap();
+        let mut servers = three_nodes(root.path(), 2);
+        servers.truncate(2);
+        advertise_beyond_loopback(&mut servers, root.path());
+        servers.iter_mut().for_each(Server::start);
+        for server in &servers {
+            wait_for_reason(server, "quorate init").await;
+        }
+        let says_so = |status: &Status| status.attention.iter().any(|warning| warning.text.contains("quorate init"));
+        servers[target].wait_for("its status names the command", says_so).await;
+
+        let admin = servers[target].admin_address();
+        for is_first_time in [true, false] {
+            let output = run(&servers[target], &["init", "--admin", &admin, "-o", "json"]);
+            assert_eq!(serde_json::from_str::<serde_json::Value>(&output).unwrap()["created"], is_first_time);
+        }
+        servers[0].wait_until_up(2).await;
+        put(&servers[0], "new").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn embedded_node_needs_init_only_for_its_first_start() {
+    let _cpu = cpu::shared().await;
+    let root = tempfile::tempdir().unwrap();
+    let start = async |cluster_exists| {
+        let builder = Node::builder().peer_listen("127.0.0.1:0").advertise("127.1:1").data_dir(root.path());
+        builder.cluster_exists(cluster_exists).start().await.unwrap()
+    };
+
+    let node = start(true).await;
+    assert_eq!(node.init().await.unwrap_err().code, ErrorCode::LayoutRefused);
+    node.shutdown().await.unwrap();
+    drop(node);
+
+    let node = start(false).await;
+    wait_until("it waits for init", async || node.ready().unwrap_err().contains("quorate init")).await;
+    assert!(node.init().await.unwrap().created);
+    node.wait_until_ready().await.unwrap();
+    node.shutdown().await.unwrap();
+    drop(node);
+
+    let node = start(false).await;
+    node.wait_until_ready().await.unwrap();
+    assert!(!node.init().await.unwrap().created);
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_that_advertises_a_member_of_another_stops_nothing() {
+    let _cpu = cpu::exclusive().await;
+    for is_stray_older in [false, true] {
+        let root = tempfile::tempdir().unwrap();
+        let mut real = three_nodes(root.path(), 3);
+        let mut stray = three_nodes(&root.path().join("stray"), 3);
+        stray[2].set("node.advertise", &real[0].seeds[0]);
+
+        if !is_stray_older {
+            start_with_old_key(&mut real).await;
+        }
+        stray.iter_mut().for_each(Server::start);
+        stray[0].wait_until_up(2).await;
+        if is_stray_older {
+            stray.iter_mut().for_each(Server::kill);
+            start_with_old_key(&mut real).await;
+            stray.iter_mut().for_each(Server::start);
+        }
+
+        wait_until("the real member has refused the call", async || {
+            stray[0].log().contains("belongs to another cluster")
+        })
+        .await;
+        for server in &real {
+            put(server, "new").await;
+            assert!(has(server, "old").await);
+            assert!(!server.log().contains("refuses to serve"), "{}", server.log());
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -189,7 +189,8 @@ impl State {
             {
                 *theirs = seeds(options, at);
             }
-            let guessed = || ProbeResult::Fresh { member: member(message.from, 0), seeds: seeds(options, at) };
+            let guessed =
+                || ProbeResult::Fresh { member: member(message.from, 0), seeds: seeds(options, at), has_init: false };
             match (options.bug, &received) {
                 (Bug::IgnoresSilentSeed, ProbeResult::Silent(_)) => received = guessed(),
                 (Bug::WipedNodeBootstrapsAgain, ProbeResult::Ring(chain))
@@ -205,7 +206,7 @@ impl State {
         } else {
             let reply = process.on_probe(&address(message.from));
             let result = match reply {
-                ProbeAnswer::Fresh(seeds) => ProbeResult::Fresh { member: me, seeds },
+                ProbeAnswer::Fresh { seeds, has_init } => ProbeResult::Fresh { member: me, seeds, has_init },
                 ProbeAnswer::Ring(chain) => ProbeResult::Ring(chain),
                 ProbeAnswer::Busy => ProbeResult::Busy,
             };

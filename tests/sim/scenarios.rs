@@ -142,40 +142,13 @@ fn bootstrap_waits_for_all_seed_nodes() {
     });
 }
 
-#[test]
-fn wiped_seeds_create_no_second_cluster_beside_a_surviving_member() {
-    // Only one seed meets the survivor, which is then cut off.
-    for witness in 0..2 {
-        sim(1, |time| async move {
-            let cluster = start_three_nodes(time, 1).await;
-            for seed in 0..2 {
-                cluster.crash(seed, CrashKind::PowerCut);
-                cluster.disk(seed, |disk| disk.wipe());
-                cluster.configure(seed, |config| config.node.seeds = vec!["n0:7402".into(), "n1:7402".into()]);
-            }
-            cluster.start(witness).await.unwrap();
-            time.sleep(5 * SECOND).await;
-            cluster.net().partition(&["n0:7402", "n1:7402"], &["n2:7402"]);
-            cluster.start(1 - witness).await.unwrap();
-            let serves = |seed| cluster.node(seed).unwrap().join_state() == JoinState::Serving;
-            assert!(!cluster.until(20 * SECOND, || (0..2).any(serves)).await, "n{witness} has met a member");
-            cluster.net().heal();
-            assert!(!cluster.until(20 * SECOND, || (0..2).any(serves)).await, "the member still runs");
-            let reason = cluster.node(witness).unwrap().ready().unwrap_err();
-            assert!(reason.contains("n2:7402 belongs to an existing cluster"), "{reason}");
-
-            cluster.stop(2).await.unwrap();
-            assert!(!cluster.until(20 * SECOND, || (0..2).any(serves)).await, "a stopped member may return");
-            cluster.start(2).await.unwrap();
-            assert!(!cluster.until(20 * SECOND, || (0..2).any(serves)).await, "the member has returned");
-
-            cluster.stop(2).await.unwrap();
-            cluster.disk(2, |disk| disk.wipe());
-            cluster.start(2).await.unwrap();
-            assert!(cluster.until(20 * SECOND, || (0..2).all(serves)).await, "the old cluster has no data left");
-            cluster.end();
-        });
-    }
+/// Starts a node without seeds, and has it create a cluster while it is cut off.
+async fn start_accidental_cluster(cluster: &Cluster, machine: usize) {
+    cluster.configure(machine, |config| config.node.seeds.clear());
+    cluster.net().partition(&[&cluster.address(machine)], &["n0:7402", "n1:7402", "n2:7402"]);
+    cluster.start(machine).await.unwrap();
+    assert!(cluster.node(machine).unwrap().init().await.unwrap().created);
+    cluster.net().heal();
 }
 
 #[test]
@@ -185,7 +158,7 @@ fn accidental_new_cluster_stops_serving_when_old_cluster_connects() {
         put(&cluster, 0, "k", "kept", 3).await.unwrap();
         cluster.crash(2, CrashKind::PowerCut);
         cluster.disk(2, |disk| disk.wipe());
-        cluster.configure(2, |config| config.node.seeds.clear());
+        start_accidental_cluster(&cluster, 2).await;
         for _process in 0..2 {
             cluster.start(2).await.unwrap();
             let stays_out = || matches!(cluster.node(2).unwrap().join_state(), JoinState::Refused(_));
@@ -221,8 +194,7 @@ fn accidental_new_cluster_does_not_block_member_startup() {
         let join_state = |node: usize| cluster.node(node).unwrap().join_state();
         cluster.crash(1, CrashKind::PowerCut);
         cluster.disk(1, |disk| disk.wipe());
-        cluster.configure(1, |config| config.node.seeds.clear());
-        cluster.start(1).await.unwrap();
+        start_accidental_cluster(&cluster, 1).await;
         assert!(
             cluster.until(10 * SECOND, || matches!(join_state(1), JoinState::Refused(_))).await,
             "{:?}",
@@ -232,28 +204,6 @@ fn accidental_new_cluster_does_not_block_member_startup() {
         cluster.stop(0).await.unwrap();
         cluster.start(0).await.unwrap();
         assert!(cluster.until(10 * SECOND, || join_state(0) == JoinState::Serving).await, "{:?}", join_state(0));
-        cluster.end();
-    });
-}
-
-#[test]
-fn all_members_warn_about_node_seeded_only_with_itself() {
-    sim(2, |time| async move {
-        let cluster = start_three_nodes(time, 2).await;
-        cluster.stop(1).await.unwrap();
-        cluster.configure(1, |config| config.node.seeds = vec!["n1:7402".into()]);
-        cluster.start(1).await.unwrap();
-        let warns = |node: usize| {
-            let warnings = cluster.node(node).unwrap().status().attention;
-            let matching: Vec<_> = warnings.into_iter().filter(|a| a.code == "no_seeds").map(|a| a.text).collect();
-            matching.len() == 1 && matching[0].starts_with("n1 has no other node among its seeds")
-        };
-        assert!(cluster.until(10 * SECOND, || (0..3).all(warns)).await, "{:?}", cluster.health_problems());
-        put(&cluster, 1, "k", "still served", 3).await.unwrap();
-        cluster.stop(1).await.unwrap();
-        cluster.configure(1, |config| config.node.seeds = vec!["n0:7402".into(), "n1:7402".into()]);
-        cluster.start(1).await.unwrap();
-        await_healthy(&cluster).await;
         cluster.end();
     });
 }

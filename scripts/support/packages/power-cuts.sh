@@ -48,6 +48,7 @@ sed s/quorate.toml/$1.toml/ /usr/lib/systemd/system/quorate.service >/etc/system
 systemctl enable --quiet --now --no-block node-$1
 sync -f /
 END
+  if [[ $* != *seeds* ]]; then wait_until quorate init --endpoint "$(node_url "$1")"; fi
 }
 
 node_url() { echo "http://192.0.2.11:$((PORTS[$1] + ${2:-0}))"; }

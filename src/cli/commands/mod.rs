@@ -21,6 +21,7 @@ mod hints;
 mod hot;
 mod import;
 mod index;
+mod init;
 mod keys;
 mod lab;
 mod layout;
@@ -76,6 +77,7 @@ use hints::{HINTS, HintsArgs};
 use hot::{HOT, HotArgs};
 use import::{IMPORT, ImportArgs};
 use index::{INDEX, IndexArgs};
+use init::INIT;
 use keys::{KEYS, KeysArgs};
 use lab::{LAB, LabArgs};
 use layout::LayoutArgs;
@@ -123,6 +125,9 @@ enum Command {
     /// Run one node.
     #[command(after_help = SERVER)]
     Server(Box<ServerArgs>),
+    /// Create a new cluster from fewer than three seeds.
+    #[command(after_help = INIT)]
+    Init(AdminArgs),
     /// Validate or print the server configuration, with the source of each value.
     #[command(after_help = CONFIG)]
     Config(ConfigArgs),
@@ -309,6 +314,7 @@ impl Cli {
             Command::Bench(args) => Box::pin(bench::bench(args)).await,
             Command::Lab(args) => Box::pin(lab::lab(args)).await,
             Command::Fault(args) => Box::pin(fault::fault(args)).await,
+            Command::Init(args) => Box::pin(init::init(args)).await,
             Command::Drain(args) => Box::pin(drain::drain(args)).await,
             Command::ConfirmClock(args) => Box::pin(confirm_clock::confirm_clock(args)).await,
             Command::Hot(args) => Box::pin(hot::hot(args)).await,

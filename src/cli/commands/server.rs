@@ -1,7 +1,6 @@
 //! `quorate server`: runs one node until it receives a shutdown signal.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind};
 use tracing::{info, warn};
@@ -22,12 +21,8 @@ use crate::dynamo::cluster::JoinState;
 use crate::node::FaultHost;
 use crate::platform::env::Env;
 
-/// Covers the backoff and heartbeat interval of a member whose connections to this address were refused.
-const BOOTSTRAP_DELAY: Duration = Duration::from_secs(2);
-
 pub(super) async fn server(args: ServerArgs) -> Result<(), Failure> {
-    let mut resolved = load(&args)?.resolve().map_err(settings_failure)?;
-    resolved.settings.options.bootstrap_delay = BOOTSTRAP_DELAY;
+    let resolved = load(&args)?.resolve().map_err(settings_failure)?;
     let logs = Logs::start(&resolved.settings.log, &resolved.settings.config.node.name)?;
     let signals = Signals::for_server()?;
     let hangup = listen_for(SignalKind::hangup())?;

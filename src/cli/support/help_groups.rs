@@ -28,7 +28,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "index",
         ],
     ),
-    ("Server", &["dev", "demo", "server", "config", "credentials", "cert", "token"]),
+    ("Server", &["dev", "demo", "server", "init", "config", "credentials", "cert", "token"]),
     (
         "Monitoring",
         &[

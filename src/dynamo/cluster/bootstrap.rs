@@ -1,21 +1,23 @@
 //! I/O for cluster bootstrap and joining: probes the seeds, stores the first layout and answers probes.
 
+mod init;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tracing::{error, info};
 
+pub(crate) use self::init::{InitError, InitOutcome};
 use super::fleet::Discovery;
 use super::joiners::{Joiners, member_entry};
 use super::replacement::ReplacementGuard;
 use super::seed_lookup::SeedLookup;
 use super::seeds::Seeds;
-use super::survivors::Survivors;
 use super::{
     DirectoryContents, Fleet, FleetMemory, JoinState, LayoutManager, LayoutSnapshot, NodeContext, joiner_space,
     reachability,
@@ -29,7 +31,7 @@ use crate::platform::transport::messages::layouts::{Layouts, WirePaxosReply};
 use crate::platform::transport::messages::probes::QueryFreeSpace;
 use crate::platform::transport::messages::{Probe, ProbeReply, RefusalCode, Reply, ReplyBody, Request, RequestBody};
 use crate::protocol::ring::bootstrap::{
-    Bootstrap, BootstrapParams, BootstrapStep, ProbeAnswer, ProbeResult, StartOptions, seedless,
+    Bootstrap, BootstrapParams, BootstrapStep, FoundingRule, ProbeAnswer, ProbeResult, StartOptions,
 };
 use crate::protocol::ring::{Chain, Layout, Member};
 use crate::protocol::types::sync::Mutex;
@@ -52,31 +54,38 @@ pub(crate) struct BootstrapOptions {
 }
 
 /// The settings that keep a node from serving in a second cluster (I-ONE).
-#[derive(Default)]
 pub(crate) struct Precautions {
+    pub(crate) rule: FoundingRule,
     /// With this, the node creates no cluster, and also asks the members that call it for admission.
     pub(crate) cluster_exists: Option<ClusterEvidence>,
-    /// Time after its start before which the first seed creates no cluster.
-    pub(crate) bootstrap_delay: Duration,
     /// An older cluster that this one is meant to replace.
     pub(crate) replaces: Option<ClusterId>,
 }
 
 /// The source from which a node knows that its cluster exists.
+#[derive(Clone, Debug)]
 pub(crate) enum ClusterEvidence {
     Setting,
     File(PathBuf),
+    /// The member at this address, which is no seed, has connected to this node.
+    Caller(String),
 }
 
 impl ClusterEvidence {
-    fn explain_wait(&self, why: &str) -> String {
-        let remedy = match self {
+    /// Returns the step that lets this node create a cluster after its next start.
+    fn remedy(&self) -> String {
+        match self {
             Self::Setting => "turn off node.membership.cluster_exists".to_owned(),
             Self::File(path) => format!("delete {}", path.display()),
-        };
+            Self::Caller(address) => format!("stop the member at {address}"),
+        }
+    }
+
+    fn explain_wait(&self, why: &str) -> String {
         format!(
             "this node knows that its cluster exists, and has reached no member yet ({why}). Start a member, or add one \
-             to node.seeds. Only if no member has data any more, {remedy} and restart to create a new cluster"
+             to node.seeds. Only if no member has data any more, {} and restart to create a new cluster",
+            self.remedy()
         )
     }
 }
@@ -95,7 +104,9 @@ struct Inner {
     joiners: Joiners,
     seeds: Mutex<Seeds>,
     seed_lookup: SeedLookup,
-    survivors: Survivors,
+    rule: FoundingRule,
+    /// Number of calls of `init` in progress.
+    inits: AtomicUsize,
     cluster_exists: Option<ClusterEvidence>,
     replacement_guard: ReplacementGuard,
     is_fleet: bool,
@@ -120,7 +131,7 @@ impl ClusterService {
         manager: LayoutManager,
         options: BootstrapOptions,
         fleet: Option<&FleetMemory>,
-        Precautions { cluster_exists, bootstrap_delay, replaces }: Precautions,
+        Precautions { rule, cluster_exists, replaces }: Precautions,
     ) -> Self {
         peers.register(manager.clone(), reachability::serve);
         peers.register(manager.inner.replica.clone(), |replica, _, _: QueryFreeSpace| async move {
@@ -137,7 +148,8 @@ impl ClusterService {
             joiners: Joiners::new(env),
             seeds: Mutex::new(Seeds::new(&options.terms.seeds, &options.me.peer_address)),
             seed_lookup: SeedLookup::new(&options.terms.seeds),
-            survivors: Survivors::new(env.clock.now() + bootstrap_delay),
+            rule,
+            inits: AtomicUsize::new(0),
             is_fleet: fleet.is_some(),
             contacts: fleet.map(|memory| memory.contacts.clone()).unwrap_or_default(),
             has_found_cluster: AtomicBool::new(false),
@@ -176,6 +188,17 @@ impl ClusterService {
         if Some(running.len()) >= self.inner.options.terms.bootstrap_expect { running } else { all }
     }
 
+    /// Returns the reason that this node may only join. The first seed does not probe members that are no seeds, so a seed
+    /// that has met one must remember it.
+    fn evidence(&self) -> Option<ClusterEvidence> {
+        let Inner { peers, seeds, options, cluster_exists, is_fleet, .. } = &*self.inner;
+        let seeds = seeds.lock().advertised();
+        // A fleet finds all its members through DNS, and any other node joins only the cluster of its seeds.
+        let may_found = !is_fleet && (seeds.is_empty() || seeds.contains(&options.me.peer_address));
+        let caller = peers.handshakes().member_addresses().into_iter().find(|address| !seeds.contains(address));
+        cluster_exists.clone().or(caller.filter(|_| may_found).map(ClusterEvidence::Caller))
+    }
+
     /// Returns whether a seed has turned out to be a member of an existing cluster.
     pub(crate) fn has_found_cluster(&self) -> bool {
         self.inner.has_found_cluster.load(Ordering::Acquire)
@@ -203,19 +226,20 @@ impl ClusterService {
         if is_fresh && self.resolves_seeds() {
             inner.seed_lookup.start(&inner.manager);
         }
-        let seeds = if is_fresh { self.seeds_for_round(None).await } else { self.current_seeds() };
+        let seeds = self.current_seeds();
         let terms = BootstrapParams { seeds, ..terms };
 
         let options = StartOptions {
             fleet_time: inner.is_fleet.then(|| inner.env.clock.wall()),
-            cluster_exists: inner.cluster_exists.is_some(),
+            rule: inner.rule,
+            cluster_exists: self.evidence().is_some(),
         };
         let (bootstrap, mut step) = Bootstrap::start(me, terms, directory, options);
         *inner.bootstrap.lock() = Some(bootstrap);
 
         loop {
             step = match step {
-                BootstrapStep::Serve(chain) => return self.become_member(chain, !is_fresh).await,
+                BootstrapStep::Serve(chain) => return self.become_member(chain).await,
                 BootstrapStep::Found(chain) | BootstrapStep::Adopt(chain) => match inner.manager.flush(&chain).await {
                     Ok(()) => self.advance(Bootstrap::on_flushed),
                     Err(error) => return self.refuse_to_serve(format!("the layout could not be stored: {error}")),
@@ -226,7 +250,7 @@ impl ClusterService {
                         return self.become_guest(chain).await;
                     }
                     self.wait(why).await;
-                    let seeds = self.seeds_for_round(discovery).await;
+                    let seeds = self.founders(discovery);
                     self.advance(|bootstrap| bootstrap.begin_round_with(seeds, inner.env.clock.wall()))
                 }
                 BootstrapStep::Refuse { why } => return self.refuse_to_serve(why),
@@ -244,28 +268,11 @@ impl ClusterService {
         env.clock.sleep(PROBE_INTERVAL).await;
     }
 
-    /// Returns the seeds of the next round. A node that has no seed but itself creates a cluster without a probe, so it
-    /// waits for survivors here.
-    async fn seeds_for_round(&self, discovery: Option<&Discovery<'_>>) -> Vec<String> {
-        let Inner { env, peers, survivors, is_fleet, options, cluster_exists, .. } = &*self.inner;
-        loop {
-            let seeds = self.founders(discovery);
-            if *is_fleet || cluster_exists.is_some() || !seedless(&seeds, &options.me.peer_address) {
-                return seeds;
-            }
-            let delay = survivors.delay_reason(env.clock.now());
-            match survivors.check(peers, &seeds, PROBE_TIMEOUT).await.or(delay) {
-                Some(why) => self.wait(why).await,
-                None => return seeds,
-            }
-        }
-    }
-
-    async fn become_member(&self, chain: Chain, has_restarted: bool) -> Option<Layout> {
+    async fn become_member(&self, chain: Chain) -> Option<Layout> {
         let Inner { manager, peers, replacement_guard, .. } = &*self.inner;
         let layout = chain.newest().clone();
         let begun = async {
-            replacement_guard.start(&chain, has_restarted).await?;
+            replacement_guard.start(&chain).await?;
             manager.begin(chain).await
         };
         if let Err(error) = begun.await {
@@ -316,10 +323,17 @@ impl ClusterService {
     }
 
     fn advance(&self, event: impl FnOnce(&mut Bootstrap) -> BootstrapStep) -> BootstrapStep {
-        match &mut *self.inner.bootstrap.lock() {
-            Some(bootstrap) => event(bootstrap),
-            None => BootstrapStep::Wait { why: "starting".into() },
-        }
+        self.with_bootstrap(event).unwrap_or_else(|| BootstrapStep::Wait { why: "starting".into() })
+    }
+
+    /// Passes an event to the state machine, if it has started, after the facts that can change between events.
+    fn with_bootstrap<T>(&self, event: impl FnOnce(&mut Bootstrap) -> T) -> Option<T> {
+        let cluster_exists = self.evidence().is_some();
+        self.inner.bootstrap.lock().as_mut().map(|bootstrap| {
+            bootstrap.set_cluster_exists(cluster_exists);
+            bootstrap.set_init(self.inner.inits.load(Ordering::Acquire) > 0);
+            event(bootstrap)
+        })
     }
 
     /// Runs one probe round. It ends as soon as a seed reports this node's admission, since requests then wait for it.
@@ -327,7 +341,7 @@ impl ClusterService {
         let mut others: BTreeSet<String> = self.inner.contacts.iter().cloned().collect();
         others
             .extend(discovery.into_iter().flat_map(|discovery| discovery.vacant(&self.inner.seed_lookup.addresses())));
-        if self.inner.cluster_exists.is_some() && !self.inner.is_fleet {
+        if self.evidence().is_some() && !self.inner.is_fleet {
             others.extend(self.inner.peers.handshakes().member_addresses());
         }
 
@@ -338,24 +352,11 @@ impl ClusterService {
         }
 
         let mut members = Vec::new();
-        let Inner { env, peers, survivors, is_fleet, options, cluster_exists, .. } = &*self.inner;
-        // A fleet finds all its members through DNS, and only seeds take part in a bootstrap.
-        let position = self.inner.seeds.lock().advertised().iter().position(|seed| *seed == options.me.peer_address);
-        let checks_survivors = !is_fleet && cluster_exists.is_none() && position.is_some();
-        let delay =
-            if checks_survivors && position == Some(0) { survivors.delay_reason(env.clock.now()) } else { None };
-        let is_too_early = delay.is_some();
         let unanswered = if seeds.is_empty() { "it has no other seed" } else { "waiting for the seeds to answer" };
-        let mut next = BootstrapStep::Wait { why: delay.unwrap_or_else(|| unanswered.into()) };
+        let mut next = BootstrapStep::Wait { why: unanswered.into() };
 
-        while let Some((seed, mut result, address)) = probes.next().await {
-            if is_too_early && matches!(result, ProbeResult::Fresh { .. }) {
-                continue;
-            }
+        while let Some((seed, result, address)) = probes.next().await {
             let is_member = matches!(result, ProbeResult::Ring(_));
-            if checks_survivors && !is_member && peers.handshakes().member_outside(seeds).is_some() {
-                result = ProbeResult::Busy;
-            }
             if !is_member && !seeds.contains(seed) {
                 continue;
             }
@@ -370,14 +371,8 @@ impl ClusterService {
             }
         }
 
-        if checks_survivors
-            && members.is_empty()
-            && let Some(why) = survivors.check(peers, seeds, PROBE_TIMEOUT).await
-        {
-            return BootstrapStep::Wait { why };
-        }
         if members.is_empty()
-            && let (Some(evidence), BootstrapStep::Wait { why }) = (cluster_exists, &next)
+            && let (Some(evidence), BootstrapStep::Wait { why }) = (self.evidence(), &next)
         {
             return BootstrapStep::Wait { why: evidence.explain_wait(why) };
         }
@@ -438,7 +433,11 @@ impl ClusterService {
                         "its [cluster] settings differ: it has {remote}; this node has {local}"
                     ));
                 }
-                ProbeResult::Fresh { member: member_entry(from, probed.weight), seeds: probed.seeds }
+                ProbeResult::Fresh {
+                    member: member_entry(from, probed.weight),
+                    seeds: probed.seeds,
+                    has_init: probed.has_init,
+                }
             }
             None => ProbeResult::Busy,
         }
@@ -452,17 +451,16 @@ impl ClusterService {
             _ if self.inner.peers.handshakes().older_cluster.get().is_some() => None,
             // The history may have grown since bootstrap.
             Some(snapshot) => Some(ProbeAnswer::Ring((*snapshot.chain).clone())),
-            None if self.inner.survivors.forbid_bootstrap() => None,
-            None => self.inner.bootstrap.lock().as_mut().map(|bootstrap| bootstrap.on_probe(&from.peer_address)),
+            None => self.with_bootstrap(|bootstrap| bootstrap.on_probe(&from.peer_address)),
         };
 
-        let nothing = ProbeReply { fresh: false, chain: None, seeds: Vec::new(), weight };
+        let nothing = ProbeReply { fresh: false, chain: None, seeds: Vec::new(), weight, has_init: false };
         Reply::new(ReplyBody::Probed(match answer {
             Some(ProbeAnswer::Ring(chain)) => {
                 self.register_joiner(from, &probe);
                 ProbeReply { chain: Some(chain.encode()), ..nothing }
             }
-            Some(ProbeAnswer::Fresh(seeds)) => ProbeReply { fresh: true, seeds, ..nothing },
+            Some(ProbeAnswer::Fresh { seeds, has_init }) => ProbeReply { fresh: true, seeds, has_init, ..nothing },
             Some(ProbeAnswer::Busy) | None => nothing,
         }))
     }

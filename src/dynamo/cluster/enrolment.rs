@@ -43,8 +43,8 @@ impl Enrolment {
         Wall(self.time_ms)
     }
 
-    pub(super) fn founder(&self, has_restarted: bool) -> Option<Founder> {
-        Some(Founder { address: self.founding_address.clone()?, since: self.time(), has_restarted })
+    pub(super) fn founder(&self) -> Option<Founder> {
+        Some(Founder { address: self.founding_address.clone()?, since: self.time() })
     }
 }
 

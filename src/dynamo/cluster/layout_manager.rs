@@ -576,8 +576,7 @@ impl LayoutManager {
         self.refuse_to_serve(format!(
             "this node's data directory is outdated: its newest layout is {newest}, and the cluster has dropped \
              all layouts before {live_from}. Stop the node, move the directory away and start it with an empty \
-             one and node.membership.cluster_exists=true; it then rejoins under the same name and gets its data \
-             from the other replicas"
+             one; it then rejoins under the same name and gets its data from the other replicas"
         ));
     }
 
@@ -587,10 +586,7 @@ impl LayoutManager {
             // The node has left, or warns of the reason when it rejoins.
             return self.set_join_state(JoinState::Refused(reason));
         }
-        self.refuse_to_serve(format!(
-            "{reason}; stop it. To rejoin as a new node, start it with an empty directory and \
-             node.membership.cluster_exists=true"
-        ));
+        self.refuse_to_serve(format!("{reason}; stop it. To rejoin as a new node, start it with an empty directory"));
     }
 
     fn refuse_to_serve(&self, reason: String) {

@@ -38,11 +38,10 @@ mod replacement;
 mod restored;
 mod seed_lookup;
 mod seeds;
-mod survivors;
 mod transfer_activity;
 
 pub(crate) use auto_layout::AutoLayout;
-pub(crate) use bootstrap::{BootstrapOptions, ClusterEvidence, ClusterService, Precautions};
+pub(crate) use bootstrap::{BootstrapOptions, ClusterEvidence, ClusterService, InitError, InitOutcome, Precautions};
 pub(crate) use buckets::{BucketSettingsManager, SettingsChange, SettingsUpdateError};
 pub use checkpoints::resume_key;
 pub(crate) use consensus::EarlierTwin;

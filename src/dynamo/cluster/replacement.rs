@@ -4,13 +4,14 @@
 //! same. A member that starts gets it during its identity check. The stopped nodes admit no joiner, but still answer each
 //! other, so that their data can be exported.
 //!
-//! `node::lifecycle::membership_file` prevents most such clusters, and `node::buckets::second_cluster` recovers their
-//! keys.
+//! The founding rule prevents most such clusters, and `node::buckets::second_cluster` recovers their keys.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
+use tokio::sync::watch;
 use tracing::{error, warn};
 
 use super::enrolment::Enrolment;
@@ -21,8 +22,7 @@ use crate::platform::storage::{Keyspace, meta_keys};
 use crate::platform::transport::ForeignNode;
 use crate::platform::transport::messages::replacement::OlderCluster;
 use crate::protocol::ring::Chain;
-use crate::protocol::ring::bootstrap::bootstrapped_by_mistake;
-use crate::protocol::ring::replacement::Claim;
+use crate::protocol::ring::replacement::Founder;
 use crate::protocol::ring::restored::is_restored;
 use crate::protocol::types::ClusterId;
 
@@ -45,8 +45,7 @@ impl ReplacementGuard {
     }
 
     /// Applies stored evidence, and starts to watch for more. Call it before the node names its cluster in a handshake.
-    /// `has_restarted` is false if this process has stored the first layouts.
-    pub(super) async fn start(&self, chain: &Chain, has_restarted: bool) -> Result<(), ReplicaError> {
+    pub(super) async fn start(&self, chain: &Chain) -> Result<(), ReplicaError> {
         let enrolment = self.load_enrolment(chain).await?;
         if let Some(enrolment) = &enrolment {
             self.node.peers.handshakes().member_since.get_or_init(|| enrolment.time());
@@ -63,8 +62,31 @@ impl ReplacementGuard {
             }
         }
 
-        self.node.env.tasks.spawn(self.clone().watch(enrolment, has_restarted));
+        self.node.env.tasks.spawn(self.clone().watch(enrolment.as_ref().and_then(Enrolment::founder)));
+        // A fleet's addresses pass to other programs all the time, so it claims none.
+        if chain.newest().fleet().is_none() {
+            let reached = watch::Sender::new(self.load_reached()?);
+            self.node.env.tasks.spawn(self.clone().store_reached(reached.subscribe()));
+            self.node.peers.handshakes().reached.get_or_init(|| reached);
+        }
         Ok(())
+    }
+
+    fn load_reached(&self) -> Result<BTreeSet<String>, ReplicaError> {
+        let stored = self.node.replica.storage().get(Keyspace::Meta, meta_keys::REACHED_ADDRESSES)?;
+        Ok(String::from_utf8_lossy(&stored.unwrap_or_default()).lines().map(str::to_owned).collect())
+    }
+
+    /// Stores the members' addresses that this node has reached, so that it can still claim them after a restart.
+    async fn store_reached(self, mut reached: watch::Receiver<BTreeSet<String>>) {
+        let NodeContext { peers, replica, .. } = &self.node;
+        while reached.changed().await.is_ok() {
+            let mut addresses = Vec::from_iter(reached.borrow_and_update().clone());
+            addresses.retain(|address| peers.has_member_at(address));
+            let entry = (Bytes::from_static(meta_keys::REACHED_ADDRESSES), addresses.join("\n").into());
+            // Disk failures are reported elsewhere. The next process run then records the addresses again.
+            let _ = replica.persist_meta(vec![entry]).await;
+        }
     }
 
     /// Loads the enrolment. A restore has no clock, so a restored store gets one at its first start.
@@ -81,7 +103,7 @@ impl ReplacementGuard {
         Ok(enrolment)
     }
 
-    async fn watch(self, enrolment: Option<Enrolment>, has_restarted: bool) {
+    async fn watch(self, founder: Option<Founder>) {
         let mut claims = self.node.peers.handshakes().watch_claims();
         let mut has_logged = false;
         loop {
@@ -91,7 +113,7 @@ impl ReplacementGuard {
                     warn!(%cluster, name, address, "a node of another cluster lists this node's address as a member");
                 }
 
-                if self.has_replaced(enrolment.as_ref(), has_restarted, &claim) {
+                if founder.as_ref().is_some_and(|founder| founder.has_replaced(&claim)) {
                     let older = OlderCluster {
                         cluster: cluster.to_string(),
                         caller_name: name,
@@ -106,17 +128,6 @@ impl ReplacementGuard {
                 return;
             }
         }
-    }
-
-    fn has_replaced(&self, enrolment: Option<&Enrolment>, has_restarted: bool, claim: &Claim) -> bool {
-        if let Some(enrolment) = enrolment {
-            return enrolment.founder(has_restarted).is_some_and(|founder| founder.has_replaced(claim));
-        }
-
-        // Without the record, only a cluster of one node is evidently a mistake.
-        let Some(layout) = self.node.layout_manager.newest() else { return false };
-        let address = &self.node.peers.hello().peer_address;
-        !is_restored(claim.cluster) && bootstrapped_by_mistake(&layout, address, claim.cluster, Some(&claim.address))
     }
 
     fn is_accepted(&self, older: &OlderCluster) -> bool {

@@ -1,7 +1,7 @@
 //! Evidence from handshakes: whether a cluster exists, whether this one has replaced another, and whether this node can
 //! authenticate.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 
@@ -12,7 +12,7 @@ use crate::platform::transport::messages::replacement::OlderCluster;
 use crate::platform::transport::{CallError, ForeignNode, Hello};
 use crate::protocol::ring::replacement::Claim;
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Mono, StoreId, Wall};
+use crate::protocol::types::{Mono, Wall};
 
 /// Limit of the recorded addresses of members.
 const MAX_ADDRESSES: usize = 1024;
@@ -20,12 +20,14 @@ const MAX_ADDRESSES: usize = 1024;
 /// The results of this process's handshakes.
 #[derive(Default)]
 pub(crate) struct Handshakes {
-    members: Mutex<BTreeMap<String, StoreId>>,
+    members: Mutex<BTreeSet<String>>,
     authentication_failure: Mutex<Option<(CallError, Mono)>>,
     /// The most recent caller from another cluster that lists this node's address as a member.
     claimant: watch::Sender<Option<(ForeignNode, Claim)>>,
     /// The time since which this store has been a member, which it reports to the members that it calls.
     pub(crate) member_since: OnceLock<Wall>,
+    /// The addresses at which a member has answered this store, and which it may therefore claim. A fleet records none.
+    pub(crate) reached: OnceLock<watch::Sender<BTreeSet<String>>>,
     /// Set once this node knows that its cluster has replaced another.
     pub(crate) older_cluster: OnceLock<OlderCluster>,
     /// Whether a peer that cannot encrypt is refused.
@@ -36,28 +38,28 @@ impl Handshakes {
     pub(super) fn record_peer(&self, me: &Hello, peer: &Hello) {
         let mut members = self.members.lock();
         if me.cluster.is_none() && peer.cluster.is_some() && members.len() < MAX_ADDRESSES {
-            members.insert(peer.peer_address.clone(), peer.store);
+            members.insert(peer.peer_address.clone());
         }
     }
 
     /// Returns the addresses of the cluster members that this node has met while it was empty.
     pub(crate) fn member_addresses(&self) -> Vec<String> {
-        self.members.lock().keys().cloned().collect()
+        self.members.lock().iter().cloned().collect()
     }
 
-    /// Returns the address and store of a cluster member that this node has met while it was empty, other than a seed.
-    pub(crate) fn member_outside(&self, seeds: &[String]) -> Option<(String, StoreId)> {
-        let members = self.members.lock();
-        members.iter().find(|(address, _)| !seeds.contains(address)).map(|(address, store)| (address.clone(), *store))
+    pub(super) fn record_reached(&self, address: &str) {
+        if let Some(reached) = self.reached.get() {
+            reached.send_if_modified(|reached| !reached.contains(address) && reached.insert(address.to_owned()));
+        }
     }
 
-    pub(crate) fn forget_member(&self, address: &str) {
-        self.members.lock().remove(address);
+    pub(super) fn has_reached(&self, address: &str) -> bool {
+        self.reached.get().is_some_and(|reached| reached.borrow().contains(address))
     }
 
     pub(super) fn record_foreign_member(&self, caller: &ForeignNode) {
         let Some(address) = caller.dialled.clone() else { return };
-        let claim = Claim { cluster: caller.cluster, address, member_since: caller.member_since };
+        let claim = Claim { address, member_since: caller.member_since };
         self.claimant.send_replace(Some((caller.clone(), claim)));
     }
 

@@ -76,7 +76,10 @@ async fn send_heartbeats(peers: Peers, store: StoreId, address: String) {
 
         let mut interval = HEARTBEAT_EVERY;
         match answer {
-            Ok(answer) => on_heartbeat_reply(&peers, store, &answer, sent, sent_wall, now).await,
+            Ok(answer) => {
+                peers.inner.handshakes.record_reached(&address);
+                on_heartbeat_reply(&peers, store, &answer, sent, sent_wall, now).await;
+            }
             // A full local queue is no evidence about the peer.
             Err(CallError::Busy(_)) => interval = BUSY_RETRY_DELAY,
             Err(error) => on_heartbeat_error(&peers, store, &error, sent, now),

@@ -80,8 +80,6 @@ pub(crate) struct PeerFlags {
     pub(crate) read_only: bool,
     /// The node is shutting down and accepts no new work.
     pub(crate) draining: bool,
-    /// The node has no seeds other than itself, so it would bootstrap a separate cluster if wiped.
-    pub(crate) seedless: bool,
     /// Free disk space has reached the reserve, so new values are rejected.
     pub(crate) deletes_only: bool,
     /// Some of the node's partitions need recovery.
@@ -101,11 +99,11 @@ pub(crate) struct PeerFlags {
 }
 
 impl PeerFlags {
+    /// Bit 3 is unused, but release 0.8.0 sets it.
     fn bits(self) -> u32 {
         u32::from(self.blocks_writes)
             | u32::from(self.read_only) << 1
             | u32::from(self.draining) << 2
-            | u32::from(self.seedless) << 3
             | u32::from(self.deletes_only) << 4
             | u32::from(self.needs_recovery) << 5
             | u32::from(self.pauses) << 6
@@ -121,7 +119,6 @@ impl PeerFlags {
             blocks_writes: bits & 1 != 0,
             read_only: bits & 2 != 0,
             draining: bits & 4 != 0,
-            seedless: bits & 8 != 0,
             deletes_only: bits & 16 != 0,
             needs_recovery: bits & 32 != 0,
             pauses: bits & 64 != 0,
@@ -759,8 +756,7 @@ impl Handler for Peers {
     }
 
     fn lists(&self, address: &str) -> bool {
-        let chain = self.inner.chain.load();
-        chain.as_ref().is_some_and(|chain| members_of(chain).any(|member| self.address_of(member) == address))
+        self.has_member_at(address) && self.inner.handshakes.has_reached(address)
     }
 
     fn overhear(&self, foreign_node: &ForeignNode) {
@@ -883,6 +879,11 @@ fn member_of(chain: &Chain, store: StoreId) -> Option<&Member> {
 }
 
 impl Peers {
+    pub(crate) fn has_member_at(&self, address: &str) -> bool {
+        let chain = self.inner.chain.load();
+        chain.as_ref().is_some_and(|chain| members_of(chain).any(|member| self.address_of(member) == address))
+    }
+
     fn is_member(&self, store: StoreId) -> bool {
         self.inner.chain.load().as_ref().is_some_and(|chain| member_of(chain, store).is_some())
     }

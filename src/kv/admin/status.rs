@@ -72,6 +72,10 @@ pub trait NodeView:
     fn replicas(&self, _id: ObjectId, _timeout: Duration) -> BoxFuture<'_, Result<ReplicasView, Error>> {
         Box::pin(async { Err(Error::not_serving("this node cannot show its replicas")) })
     }
+    /// Lets the node's seeds create a cluster although they are fewer than three, and waits at most `timeout` for it.
+    fn init_cluster(&self, _timeout: Duration) -> BoxFuture<'_, Result<super::InitView, Error>> {
+        Box::pin(async { Err(Error::not_serving("this node cannot create a cluster")) })
+    }
     /// Vouches for the node's clock, so that it serves requests that involve an expiry without a majority of the members.
     /// That lasts until the node restarts or its clock steps. Fails if the members that it reaches contradict the clock.
     fn confirm_clock(&self, _confirmation: super::ClockConfirmation) -> Result<super::ConfirmedClock, Error> {

@@ -391,8 +391,7 @@ impl HealthCheck<'_> {
         {
             let text = format!(
                 "the last scrub found unreadable key ranges in {} partitions; they are resynced from the other \
-                 owners, but the disk is damaged; to rebuild this node, restart it on an empty disk with \
-                 node.membership.cluster_exists=true",
+                 owners, but the disk is damaged; to rebuild this node, restart it on an empty disk",
                 scrub.gaps
             );
             list.add_with_command("disk_damaged", text, "quorate workers -o json");
@@ -557,9 +556,6 @@ impl HealthCheck<'_> {
             list.0.extend(theirs.and_then(|theirs| labels::warning(member, theirs)));
             self.check_peer_flags(&member.name, status, list);
         }
-        if status.is_some_and(|status| status.flags.seedless) {
-            list.add("no_seeds", no_seeds_message(member));
-        }
     }
 
     /// Warns about the conditions that a running peer reports in its heartbeats.
@@ -606,12 +602,6 @@ impl HealthCheck<'_> {
         let config = &self.node.config;
         let seeds = &config.node.seeds;
         let me = layout.member_by_store(self.node.store()).map(|index| layout.member(index));
-        if let Some(me) = me
-            && layout.members().len() > 1
-            && self.node.may_bootstrap_alone()
-        {
-            list.add("no_seeds", no_seeds_message(me));
-        }
         list.0.extend(me.and_then(|me| labels::warning(me, &self.node.peers.hello())));
 
         let n = layout.spec().default_bucket.n;
@@ -708,12 +698,4 @@ fn check_redundancy(snapshot: &LayoutSnapshot, list: &mut Warnings) {
 
 fn undrain_command(name: &str) -> String {
     format!("quorate drain --node {} --undo", quoted(name))
-}
-
-fn no_seeds_message(member: &Member) -> String {
-    format!(
-        "{} has no other node among its seeds and may create a separate cluster if it gets a new disk; set \
-         node.seeds or node.membership.cluster_exists, and restart it",
-        member.name
-    )
 }

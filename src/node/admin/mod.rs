@@ -8,6 +8,7 @@ pub(super) mod faults;
 mod fleet;
 mod health;
 mod hints;
+pub(super) mod init;
 mod labels;
 pub(super) mod layout;
 mod metrics;

@@ -12,8 +12,8 @@ use crate::dynamo::cluster::JoinState;
 use crate::dynamo::replica::TargetHintStats;
 use crate::kv::Error;
 use crate::kv::admin::{
-    BucketAdmin, ClockConfirmation, ConfirmedClock, DegradedMember, HealthWarning, HintsLeft, NodeReport, NodeView,
-    NodesView, Owners, RegionsView, ReplicasView, RingView, RoutingSource, StalenessView, Status,
+    BucketAdmin, ClockConfirmation, ConfirmedClock, DegradedMember, HealthWarning, HintsLeft, InitView, NodeReport,
+    NodeView, NodesView, Owners, RegionsView, ReplicasView, RingView, RoutingSource, StalenessView, Status,
 };
 use crate::kv::usage::Effect;
 use crate::node::inspect::build_report;
@@ -72,6 +72,11 @@ impl NodeView for Node {
 
     fn readiness_gaps(&self) -> Vec<String> {
         self.services().readiness.gaps()
+    }
+
+    fn init_cluster(&self, timeout: Duration) -> BoxFuture<'_, Result<InitView, Error>> {
+        let state = Arc::clone(&self.services().state);
+        Box::pin(async move { super::init::init_within(&state, timeout).await })
     }
 
     fn confirm_clock(&self, confirmation: ClockConfirmation) -> Result<ConfirmedClock, Error> {

@@ -18,9 +18,11 @@ use crate::platform::storage::flush_delay::{DelayedStorage, FlushDelay};
 use crate::platform::storage::memory::MemoryStorage;
 use crate::platform::storage::{Storage, StorageError};
 use crate::platform::transport::Transport;
+use crate::platform::transport::address::is_loopback;
 use crate::platform::transport::faults::FaultyTransport;
 use crate::platform::transport::handshake::Secrets;
 use crate::platform::transport::tcp::{TcpConfig, TcpTransport, TokioNet};
+use crate::protocol::ring::bootstrap::FoundingRule;
 
 /// A builder for a [`Node`], created by [`Node::builder`].
 #[derive(Default)]
@@ -186,7 +188,8 @@ impl Builder {
     }
 
     /// Sets the peer addresses through which the node creates or joins its cluster. Use the same list on every node. For
-    /// a DNS name that lists several nodes, also set [`Builder::bootstrap_expect`].
+    /// a DNS name that lists several nodes, also set [`Builder::bootstrap_expect`]. Beyond loopback, a new
+    /// cluster with fewer than three seeds waits for [`Node::init`].
     #[must_use]
     pub fn seeds(mut self, seeds: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.config.node.seeds = seeds.into_iter().map(Into::into).collect();
@@ -398,6 +401,16 @@ impl Builder {
         self.peer_listen.as_ref().unwrap_or(&self.config.node.peer_address)
     }
 
+    /// Chooses the strict rule if members may run on other machines. A custom transport stays within this process.
+    fn founding_rule(&self) -> FoundingRule {
+        let is_local = is_loopback(self.peer_listen_address()) && is_loopback(&self.config.node.peer_address);
+        if is_local || self.transport.is_some() || self.options.fleet.ephemeral {
+            FoundingRule::AnySeeds
+        } else {
+            FoundingRule::ThreeSeedsOrInit
+        }
+    }
+
     fn exposure(&self) -> Exposure<'_> {
         #[allow(clippy::needless_update, reason = "some builds have no HTTP or Redis listener")]
         Exposure {
@@ -440,6 +453,7 @@ impl Builder {
 
     async fn start_node(mut self) -> Result<Node, StartError> {
         let address = self.peer_listen_address().to_owned();
+        let founding = self.founding_rule();
         self.options.check()?;
         self.options.read_origin_headers()?;
         let security = Arc::new(Security::new(self.options.load_security(&self.config)?));
@@ -514,6 +528,7 @@ impl Builder {
             transport,
             fault_injection,
             fleet_memory: FleetMemory::default(),
+            founding,
         })?;
         Ok(if is_fleet { rejoin::supervise(&node, stores) } else { node })
     }

@@ -1,7 +1,6 @@
 //! Settings of a node's optional features.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use crate::features::cache::CacheOptions;
 use crate::node::{ChangeLogOptions, ConfigError, FleetOptions, ResourceOptions};
@@ -31,10 +30,6 @@ pub struct NodeOptions {
     pub staleness_sample: SampleRate,
     /// Write buffers, background threads and open files of the storage engine.
     pub resources: ResourceOptions,
-    /// Time after its start before which the first seed, or a node without seeds, creates no cluster. If all seeds have lost their data,
-    /// this lets a surviving member connect and prevent a second cluster. The default is zero, `quorate server` uses two
-    /// seconds, and a fleet ignores it.
-    pub bootstrap_delay: Duration,
     /// Whether the node must join an existing cluster, and never create one (`node.membership.cluster_exists`).
     pub cluster_exists: bool,
     /// The file that the node keeps while its cluster has other members (`node.membership.file`). If it exists, an empty

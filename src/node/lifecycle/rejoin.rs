@@ -13,6 +13,7 @@ use crate::node::current::{CurrentServices, Slot};
 use crate::node::{Config, Node, NodeOptions, NodeServices, StartError};
 use crate::platform::env::{Bug, Env, Tasks};
 use crate::platform::storage::Storage;
+use crate::protocol::ring::bootstrap::FoundingRule;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -91,6 +92,7 @@ fn start_successor(retired: &NodeServices, storage: Arc<dyn Storage>) -> Result<
         transport: Arc::clone(&old.transport),
         fault_injection: old.fault_injection.clone(),
         fleet_memory,
+        founding: FoundingRule::AnySeeds,
     })?;
     #[cfg(feature = "http")]
     super::listeners::take_over(retired).serve(&successor);

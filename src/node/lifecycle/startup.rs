@@ -53,7 +53,7 @@ use crate::platform::storage::records::RecordCache;
 use crate::platform::storage::{Storage, StorageError};
 use crate::platform::transport::handshake::PROTOCOLS;
 use crate::platform::transport::{Hello, RejectionCause, Transport};
-use crate::protocol::ring::bootstrap::BootstrapParams;
+use crate::protocol::ring::bootstrap::{BootstrapParams, FoundingRule};
 use crate::protocol::ring::{BucketSettings, Grid, Member};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Setting, StoreId};
@@ -90,6 +90,7 @@ pub(crate) struct NodeParts {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) fault_injection: Option<FaultInjection>,
     pub(crate) fleet_memory: FleetMemory,
+    pub(crate) founding: FoundingRule,
 }
 
 /// Starts a node. It joins its cluster in the background.
@@ -125,8 +126,17 @@ pub(crate) fn start(parts: NodeParts) -> Result<Node, StartError> {
 
 /// Opens the store, and connects the components to each other and to the transport.
 fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
-    let NodeParts { host, config, options: node_options, security, storage, transport, fault_injection, fleet_memory } =
-        parts;
+    let NodeParts {
+        host,
+        config,
+        options: node_options,
+        security,
+        storage,
+        transport,
+        fault_injection,
+        fleet_memory,
+        founding,
+    } = parts;
     let is_fleet = node_options.fleet.ephemeral;
     // A rejoin stops these tasks, but not those of the transport.
     let env = if is_fleet { Env { tasks: host.env.tasks.child(), ..host.env } } else { host.env };
@@ -168,8 +178,8 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     let options = bootstrap_options(&config, &identity, auto_join.clone());
     let memory = is_fleet.then_some(&fleet_memory);
     let precautions = Precautions {
+        rule: founding,
         cluster_exists: membership_file::find_evidence(&node_options),
-        bootstrap_delay: node_options.bootstrap_delay,
         replaces: node_options.replaces_cluster,
     };
     let cluster_service =

@@ -51,6 +51,8 @@ keys! {
     LAYOUT_CHAIN = b"layout/chain";
     /// The time at which this store became a member, and its address if it is a founder.
     ENROLMENT = b"layout/enrolment";
+    /// The addresses at which this store has reached the members, one on each line.
+    REACHED_ADDRESSES = b"layout/reached";
     /// The older cluster that this one has replaced. Empty once an operator has accepted that.
     OLDER_CLUSTER = b"layout/older-cluster";
     /// This node's progress through layout changes.

@@ -265,7 +265,7 @@ pub struct Handshake {
 /// The parts of a hello that describe the connection instead of the node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Greeting {
-    /// Address the sender dialled, if its layout lists a member there.
+    /// Address the sender dialled, if it has reached a member there before.
     pub dialled: Option<String>,
     /// The size of the largest message that the sender accepts, if it has a limit.
     pub max_message: Option<usize>,

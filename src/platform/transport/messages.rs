@@ -275,6 +275,9 @@ pub struct ProbeReply {
     /// The node's relative share of the load.
     #[prost(uint32, tag = "4")]
     pub weight: u32,
+    /// With `fresh`, whether an operator's `init` is in progress on the node.
+    #[prost(bool, tag = "5")]
+    pub has_init: bool,
 }
 
 /// Heartbeat, used as both request and reply.

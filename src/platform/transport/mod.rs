@@ -89,7 +89,7 @@ pub struct ForeignNode {
     pub name: String,
     /// The foreign node's peer address.
     pub address: String,
-    /// Address it dialled, if its layout lists a member there, meaning that it mistook this node for that member.
+    /// Address it dialled, if it has reached a member there before, meaning that it mistook this node for that member.
     pub dialled: Option<String>,
     /// The time since which it has been a member of its cluster, if it knows that and has set `dialled`.
     pub member_since: Option<Wall>,
@@ -100,7 +100,8 @@ pub trait Handler: Send + Sync + 'static {
     /// Decides whether to accept a connection with `peer`. The error gives the reason and the remedy.
     fn admit(&self, peer: &Hello) -> Result<(), String>;
 
-    /// Returns whether the current layout has a member at `address`. The handshake reports this to the called node.
+    /// Returns whether a member that this node has reached before is at `address`. The handshake reports this to the
+    /// called node.
     fn lists(&self, address: &str) -> bool {
         let _ = address;
         false

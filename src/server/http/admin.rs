@@ -21,9 +21,9 @@ use crate::kv::admin::layouts::{
 };
 use crate::kv::admin::{
     ClockConfirmation, ConfirmedClock, DiskFault, DiskFaultView, DrainView, FaultRequest, FaultsView, HintsView,
-    HintsWaited, LayoutAdmin, Members, NodesView, REPAIR_ID, RegionsView, RepairBegun, RepairRequest, RingView,
-    SNAPSHOT_ID, SnapshotBegun, SnapshotRequest, SnapshotsView, StalenessView, Status, TombstonesView, WithDegraded,
-    WorkerView, WorkersView,
+    HintsWaited, InitView, LayoutAdmin, Members, NodesView, REPAIR_ID, RegionsView, RepairBegun, RepairRequest,
+    RingView, SNAPSHOT_ID, SnapshotBegun, SnapshotRequest, SnapshotsView, StalenessView, Status, TombstonesView,
+    WithDegraded, WorkerView, WorkersView,
 };
 use crate::kv::{Error, ErrorCode};
 use crate::protocol::types::Wall;
@@ -55,6 +55,8 @@ const LAYOUT_CHANGE_ERRORS: &[Code] = &[
     of(ErrorCode::LayoutConflict),
     of(ErrorCode::Undecided),
 ];
+/// Longest wait for the seeds of a new cluster to answer.
+const INIT_TIMEOUT: Duration = Duration::from_secs(10);
 const NOT_FOUND_ERRORS: &[Code] = &[of(ErrorCode::NotKnown)];
 
 const ID: (&str, &str) = ("id", "$response.body#/id");
@@ -408,6 +410,16 @@ pub(super) const TABLE: &[Endpoint] = &[
         answers: &[ok(&[json_of::<DrainView>()])],
         serve: Some(|call| immediate(json(&call.api.node.set_draining(false)))),
         ..GET
+    },
+    Endpoint {
+        path: "/admin/init",
+        id: "initCluster",
+        description: "Create a new cluster from fewer than three seeds, waiting up to ten seconds for them. Changes \
+            nothing if the node has or finds a cluster",
+        answers: &[ok(&[json_of::<InitView>()])],
+        problems: &[&[of(ErrorCode::NotServing), of(ErrorCode::LayoutRefused), of(ErrorCode::Undecided)]],
+        serve: Some(|call| Box::pin(async { json(&call.api.node.init_cluster(INIT_TIMEOUT).await?) })),
+        ..POST
     },
     Endpoint {
         path: "/admin/clock/confirm",

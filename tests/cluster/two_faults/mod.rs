@@ -5,7 +5,6 @@
 mod buckets;
 mod clocks;
 mod joiners;
-mod seeds;
 
 use std::time::Duration;
 

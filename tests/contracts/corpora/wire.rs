@@ -162,6 +162,7 @@ fn replies() -> Vec<(&'static str, Reply)> {
                 chain: Some(record.clone()),
                 seeds: vec!["10.0.0.1:7402".into()],
                 weight: 100,
+                has_init: false,
             })),
         ),
         ("gossiped-same", Reply::new(ReplyBody::Gossiped(None.into()))),

@@ -1,5 +1,6 @@
 //! Wiped seeds beside surviving members (I-ONE).
 
+mod init;
 mod replaced;
 mod told;
 
@@ -20,13 +21,16 @@ async fn start_old_cluster(time: SimTime, seed: u64, nodes: usize, seeds: usize)
         set_seeds(&cluster, machine, if machine == 0 { seeds } else { seeds.max(1) });
     }
     cluster.start_all().await;
+    init(&cluster, 0).await;
     await_ready(&cluster, 0..nodes).await;
-    let is_settled =
-        || cluster.health_problems().iter().all(|problem| problem.contains("no other node among its seeds"));
-    assert!(cluster.until(60 * SECOND, is_settled).await, "{:?}", cluster.health_problems());
+    assert!(cluster.wait_until_healthy(60 * SECOND).await, "{:?}", cluster.health_problems());
     put(&cluster, 0, "old").await.unwrap();
     time.sleep(SECOND).await;
     cluster
+}
+
+async fn init(cluster: &Cluster, machine: usize) {
+    assert!(cluster.node(machine).unwrap().init_cluster(10 * SECOND).await.unwrap().created);
 }
 
 fn set_seeds(cluster: &Cluster, machine: usize, count: usize) {

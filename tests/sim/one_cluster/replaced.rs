@@ -8,14 +8,15 @@ use quorate::kv::{ErrorCode, Outcome};
 use quorate::sim::cluster::Cluster;
 use quorate::sim::net::CrashKind;
 
-use super::{await_ready, has, put, serves, set_seeds, start_old_cluster, wipe};
+use super::{await_ready, has, init, put, serves, set_seeds, start_old_cluster, wipe};
 use crate::harness::{SECOND, id, sim};
 
-/// Wipes both seeds while the other members are paused, and lets them create a second cluster with the key `new`.
+/// Wipes both seeds while the other members are paused, and has them create a second cluster with the key `new`.
 pub(super) async fn create_second_cluster(cluster: &Cluster) {
     (2..cluster.len()).for_each(|survivor| cluster.pause(survivor));
     (0..2).for_each(|seed| wipe(cluster, seed));
     cluster.start_all().await;
+    init(cluster, 0).await;
     await_ready(cluster, 0..2).await;
     assert_eq!(has(cluster, 0, "old").await, Ok(false), "the seeds have created a second cluster");
     put(cluster, 0, "new").await.unwrap();
@@ -127,26 +128,16 @@ fn member_that_was_down_or_cut_off_stops_too() {
 }
 
 #[test]
-fn second_cluster_stops_after_a_restart_or_with_slow_clocks() {
-    for has_restarted in [true, false] {
-        sim(1, |time| async move {
-            let cluster = start_old_cluster(time, 1, 3, 2).await;
-            if !has_restarted {
-                (0..2).for_each(|seed| cluster.clock(seed).jump(-3_600_000));
-            }
-            create_second_cluster(&cluster).await;
-            if has_restarted {
-                (0..2).for_each(|seed| cluster.crash(seed, CrashKind::PowerCut));
-                cluster.start_all().await;
-                await_ready(&cluster, 0..2).await;
-            }
-
-            cluster.resume(2);
-            assert_stops(&cluster, 0).await;
-            assert_stops(&cluster, 1).await;
-            cluster.end();
-        });
-    }
+fn second_cluster_stops_after_both_have_restarted() {
+    sim(1, |time| async move {
+        let cluster = start_old_cluster(time, 1, 3, 2).await;
+        create_second_cluster(&cluster).await;
+        (0..3).for_each(|machine| cluster.crash(machine, CrashKind::PowerCut));
+        cluster.start_all().await;
+        assert_stops(&cluster, 0).await;
+        assert_stops(&cluster, 1).await;
+        cluster.end();
+    });
 }
 
 /// The seeds have started before their disks were mounted. Each cluster then lists an address of a founder of the other.

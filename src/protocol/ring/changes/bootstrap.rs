@@ -2,9 +2,10 @@
 //!
 //! Accidentally creating two clusters loses data, so the rules are strict:
 //!
-//! - A node without seeds creates a single-node cluster without a probe.
-//! - Otherwise only the first seed creates the cluster, from the first `bootstrap_expect` seeds, and only if *every*
-//!   seed answers, is empty and has the same seed list. A fleet is created from all of them.
+//! - Only the first seed, or a node without seeds, creates the cluster. It does so from the first `bootstrap_expect` seeds,
+//!   and only if *every* seed answers, is empty and has the same seed list. A fleet is created from all of them.
+//! - One or two empty seeds may be all that is reachable of a cluster that has lost their disks. They also need an
+//!   operator's `init` on one of them, unless the [`FoundingRule`] waives that (I-ONE).
 //! - The other nodes wait. Once the cluster exists, one reply is enough to learn its layouts.
 //! - A layout is flushed before it is sent to any peer.
 //! - A node with data never creates a cluster.
@@ -21,7 +22,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::protocol::ring::layout::MEMBERS_MAX;
 use crate::protocol::ring::planning::planner;
 use crate::protocol::ring::{BucketSettings, Chain, Grid, Layout, Member};
-use crate::protocol::types::{ClusterId, Wall};
+use crate::protocol::types::Wall;
+
+/// Number of empty seeds that create a cluster without an operator.
+const SEEDS_WITHOUT_INIT: usize = 3;
+
+/// The consent that empty seeds need to create a cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub enum FoundingRule {
+    /// That of any number of seeds. A cluster on loopback has no members on other machines, and fleets merge.
+    #[default]
+    AnySeeds,
+    /// That of three seeds, or of an operator.
+    ThreeSeedsOrInit,
+}
 
 /// Contents of a data directory at startup.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -60,6 +74,8 @@ pub enum ProbeResult {
         member: Member,
         /// The seed's own seed list.
         seeds: Vec<String>,
+        /// Whether an operator's `init` is in progress there.
+        has_init: bool,
     },
     /// The seed is in a cluster with this layout history.
     Ring(Chain),
@@ -72,8 +88,13 @@ pub enum ProbeResult {
 /// This node's reply to a probe.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ProbeAnswer {
-    /// This node is empty and has the given seed list.
-    Fresh(Vec<String>),
+    /// This node is empty.
+    Fresh {
+        /// Its seed list.
+        seeds: Vec<String>,
+        /// Whether an operator's `init` is in progress here.
+        has_init: bool,
+    },
     /// This node is in a cluster with the given layout history.
     Ring(Chain),
     /// This node is neither empty nor a member.
@@ -128,16 +149,20 @@ pub struct Bootstrap {
     probe_results: BTreeMap<String, ProbeResult>,
     /// The time at which this round began, if the cluster is a fleet.
     fleet_time: Option<Wall>,
+    rule: FoundingRule,
     cluster_exists: bool,
+    has_init: bool,
 }
 
 /// The circumstances of a start that [`BootstrapParams`] does not describe.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StartOptions {
     /// The current time, if a cluster that this node creates is a fleet.
-    pub(crate) fleet_time: Option<Wall>,
+    pub fleet_time: Option<Wall>,
+    /// The consent that a new cluster needs.
+    pub rule: FoundingRule,
     /// Whether the node may only join.
-    pub(crate) cluster_exists: bool,
+    pub cluster_exists: bool,
 }
 
 impl Bootstrap {
@@ -147,7 +172,7 @@ impl Bootstrap {
         me: Member,
         params: BootstrapParams,
         directory: DirectoryContents,
-        StartOptions { fleet_time, cluster_exists }: StartOptions,
+        StartOptions { fleet_time, rule, cluster_exists }: StartOptions,
     ) -> (Self, BootstrapStep) {
         let mut this = Self {
             me,
@@ -157,14 +182,15 @@ impl Bootstrap {
             round: 0,
             probe_results: BTreeMap::new(),
             fleet_time,
+            rule,
             cluster_exists,
+            has_init: false,
         };
 
         let step = match directory {
             DirectoryContents::DataOnly => this.refuse(
                 "the data directory holds data but no layout, so its cluster is unknown. Move the directory \
-                 away and start with an empty one and node.membership.cluster_exists=true; the node then \
-                 rejoins as its own replacement",
+                 away and start with an empty one; the node then rejoins as its own replacement",
             ),
             DirectoryContents::Ring(chain) if chain.newest().has_member(this.me.node, this.me.store) => {
                 this.state = State::Member;
@@ -177,10 +203,6 @@ impl Bootstrap {
             }
             DirectoryContents::Fresh => match this.config_error() {
                 Some(reason) => this.refuse(reason),
-                None if this.params.seeds.is_empty() && !cluster_exists => {
-                    let me = this.me.clone();
-                    this.create_cluster(vec![me])
-                }
                 None => this.begin_round(),
             },
         };
@@ -207,6 +229,24 @@ impl Bootstrap {
     fn refuse(&mut self, reason: impl Into<String>) -> BootstrapStep {
         self.state = State::Refused;
         BootstrapStep::Refuse { why: reason.into() }
+    }
+
+    /// Records whether this node knows that its cluster exists.
+    pub fn set_cluster_exists(&mut self, exists: bool) {
+        self.cluster_exists = exists;
+    }
+
+    /// Records whether an operator's `init` is in progress.
+    pub fn set_init(&mut self, has_init: bool) {
+        self.has_init = has_init;
+    }
+
+    /// Returns a cluster that a reply of this round has reported, and that does not list this node.
+    pub(crate) fn reported_cluster(&self) -> Option<&Chain> {
+        self.probe_results.values().find_map(|result| match result {
+            ProbeResult::Ring(chain) => Some(chain),
+            _ => None,
+        })
     }
 
     /// Starts a new probe round with the seeds spelled as their nodes advertise them.
@@ -289,7 +329,7 @@ impl Bootstrap {
                     self.round += 1;
                     self.probe_results.clear();
                 }
-                ProbeAnswer::Fresh(self.params.seeds.clone())
+                ProbeAnswer::Fresh { seeds: self.params.seeds.clone(), has_init: self.has_init }
             }
             _ => ProbeAnswer::Busy,
         }
@@ -322,11 +362,7 @@ impl Bootstrap {
     /// Creates the cluster if all conditions hold, and otherwise reports the unmet one.
     fn try_create_cluster(&mut self) -> BootstrapStep {
         let wait = |why: String| BootstrapStep::Wait { why };
-        let chain = self
-            .probe_results
-            .values()
-            .find_map(|result| if let ProbeResult::Ring(chain) = result { Some(chain) } else { None });
-        if let Some(chain) = chain {
+        if let Some(chain) = self.reported_cluster() {
             return wait(self.non_member_reason(chain));
         }
         if self.cluster_exists {
@@ -334,7 +370,7 @@ impl Bootstrap {
         }
 
         let seeds = &self.params.seeds;
-        if let Some(expected) = self.params.bootstrap_expect.filter(|expected| *expected > seeds.len()) {
+        if let Some(expected) = self.params.bootstrap_expect.filter(|expected| *expected > seeds.len().max(1)) {
             let listed = seeds.join(", ");
             return wait(format!("waiting for {expected} nodes (node.bootstrap_expect); the seeds lead to [{listed}]"));
         }
@@ -361,21 +397,31 @@ impl Bootstrap {
         }
 
         let me = &self.me.peer_address;
-        match seeds.first() {
-            Some(first) if first == me => {}
-            Some(first) => return wait(format!("waiting for {first}, the first seed, to bootstrap the cluster")),
-            None => return wait("no seeds are configured".into()),
+        let mut members = vec![self.me.clone()];
+        let mut has_init = self.has_init;
+        for seed in seeds.iter().filter(|seed| *seed != me) {
+            let Some(ProbeResult::Fresh { member, has_init: theirs, .. }) = self.probe_results.get(seed) else {
+                return wait(format!("waiting for seed {seed}"));
+            };
+            members.push(member.clone());
+            has_init |= theirs;
         }
 
-        let mut members = vec![self.me.clone()];
-        for seed in seeds.iter().filter(|seed| *seed != me) {
-            match self.probe_results.get(seed) {
-                Some(ProbeResult::Fresh { member, .. }) => members.push(member.clone()),
-                _ => return wait(format!("waiting for seed {seed}")),
-            }
+        // Two names of one node are one seed.
+        let agreeing = members.iter().map(|member| member.store).collect::<BTreeSet<_>>().len();
+        if self.rule == FoundingRule::ThreeSeedsOrInit && agreeing < SEEDS_WITHOUT_INIT && !has_init {
+            return wait(
+                "waiting for a member of its cluster, or for `quorate init`: fewer than three empty seeds cannot tell a \
+                 new cluster from one that they cannot reach. Run that command only to create a new one"
+                    .into(),
+            );
         }
+        if let Some(first) = seeds.first().filter(|first| *first != me) {
+            return wait(format!("waiting for {first}, the first seed, to bootstrap the cluster"));
+        }
+
         let expected = if self.fleet_time.is_none() { self.params.bootstrap_expect } else { None };
-        members.truncate(expected.unwrap_or(seeds.len()));
+        members.truncate(expected.unwrap_or(members.len()));
         self.create_cluster(members)
     }
 
@@ -396,7 +442,7 @@ impl Bootstrap {
         if chain.removed_stores().contains(&self.me.store) {
             return format!(
                 "this directory's store {} was removed from cluster {name} ({}) permanently, and its data is \
-                 stale. Empty the directory and restart with node.membership.cluster_exists=true to join as a new node",
+                 stale. Empty the directory and restart to join as a new node",
                 self.me.store,
                 layout.cluster()
             );
@@ -418,20 +464,6 @@ impl Bootstrap {
     }
 }
 
-/// Returns whether this single-node cluster was created by mistake: cluster `theirs` lists this node's address as a
-/// member. The node was probably started without seeds and must stop serving, since its writes go to the wrong cluster.
-///
-/// The other cluster must be the older one, because it only lists nodes that were empty when they joined.
-#[must_use]
-pub(crate) fn bootstrapped_by_mistake(
-    mine: &Layout,
-    my_address: &str,
-    theirs: ClusterId,
-    dialled: Option<&str>,
-) -> bool {
-    mine.members().len() == 1 && mine.cluster() != theirs && dialled == Some(my_address)
-}
-
 /// Returns the `status` warning for a node that created a single-node cluster because it had no seeds.
 #[must_use]
 pub(crate) fn single_node_warning(layout: &Layout, seeds: &[String]) -> Option<&'static str> {
@@ -450,12 +482,6 @@ pub(crate) fn is_name(seed: &str) -> bool {
 /// Returns the highest number of nodes that these seeds can stand for.
 pub(crate) fn max_initial_members(seeds: &[String]) -> usize {
     if seeds.iter().any(|seed| is_name(seed)) { MEMBERS_MAX } else { seeds.len().max(1) }
-}
-
-/// Returns whether `seeds` lists no other node. If wiped, such a node creates a new cluster instead of rejoining.
-#[must_use]
-pub(crate) fn seedless(seeds: &[String], my_address: &str) -> bool {
-    seeds.iter().all(|seed| seed == my_address)
 }
 
 #[cfg(test)]
@@ -488,7 +514,7 @@ mod tests {
     }
 
     fn fresh(number: u128, seeds: &[&str]) -> ProbeResult {
-        ProbeResult::Fresh { member: member(number), seeds: terms(seeds).seeds }
+        ProbeResult::Fresh { member: member(number), seeds: terms(seeds).seeds, has_init: false }
     }
 
     #[track_caller]
@@ -579,7 +605,7 @@ mod tests {
         let (mut node, _) = Bootstrap::start(member(1), terms(ALL), DirectoryContents::Fresh, StartOptions::default());
         let copy = Member { node: NodeId::from_bits(3), name: "n3".into(), peer_address: "n3:1".into(), ..member(2) };
         node.on_probe_result(1, "n2:1", fresh(2, ALL));
-        let result = ProbeResult::Fresh { member: copy, seeds: terms(ALL).seeds };
+        let result = ProbeResult::Fresh { member: copy, seeds: terms(ALL).seeds, has_init: false };
         assert_reason(&node.on_probe_result(1, "n3:1", result), "duplicate store id");
     }
 
@@ -629,27 +655,11 @@ mod tests {
     }
 
     #[test]
-    fn accidental_single_node_bootstrap_is_detected() {
-        let found =
-            |members| planner::initial_layout("test", Grid::default(), 5, BucketSettings::default(), members).unwrap();
-        let alone = found(vec![member(3)]);
-        let all = found((1..4).map(member).collect());
-        assert!(bootstrapped_by_mistake(&alone, "n3:1", all.cluster(), Some("n3:1")));
-        assert!(
-            !bootstrapped_by_mistake(&all, "n3:1", alone.cluster(), Some("n3:1")),
-            "a multi-node cluster keeps serving"
-        );
-        assert!(!bootstrapped_by_mistake(&alone, "n3:1", alone.cluster(), Some("n3:1")));
-        assert!(!bootstrapped_by_mistake(&alone, "n3:1", all.cluster(), Some("n4:1")));
-        assert!(
-            !bootstrapped_by_mistake(&alone, "n3:1", all.cluster(), None),
-            "the other cluster does not list this node"
-        );
-    }
-
-    #[test]
-    fn seed_list_with_only_own_address_is_seedless() {
-        assert!(seedless(&[], "n1:1") && seedless(&["n1:1".into()], "n1:1"));
-        assert!(!seedless(&["n1:1".into(), "n2:1".into()], "n1:1"));
+    fn two_names_of_one_node_count_as_one_seed() {
+        let terms = BootstrapParams { bootstrap_expect: Some(2), ..terms(ALL) };
+        let options = StartOptions { rule: FoundingRule::ThreeSeedsOrInit, ..StartOptions::default() };
+        let (mut node, _) = Bootstrap::start(member(1), terms, DirectoryContents::Fresh, options);
+        node.on_probe_result(1, "n2:1", fresh(2, ALL));
+        assert_reason(&node.on_probe_result(1, "n3:1", fresh(2, ALL)), "quorate init");
     }
 }
