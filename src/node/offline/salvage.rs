@@ -53,10 +53,11 @@ pub(crate) fn salvage(data_dir: &Path) -> Result<Option<Salvaged>, SalvageError>
     }
     check_owner(&data_dir.join(STORE))?;
     make_private(data_dir, None);
-    // If this fails and the next step does not, no GC round is known to be complete.
-    let gc_states = open_storage_before_damage(data_dir).and_then(|intact| GcStates::of(&*intact)).unwrap_or_default();
+    let gc_states = open_storage_before_damage(data_dir).and_then(|intact| GcStates::of(&*intact));
     let (source, refusal) = open_damaged_storage(data_dir)?;
     let layout = stored_layout(&*source).ok_or(SalvageError::NoIdentity)?;
+    // A lost table file alone is no reason to discard the readable partitions.
+    let gc_states = gc_states.or_else(|_| GcStates::of(&*source))?;
 
     let staging = data_dir.join(STAGING_DIR);
     let finished = data_dir.join(SALVAGED);

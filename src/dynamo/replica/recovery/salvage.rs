@@ -39,7 +39,6 @@ pub(crate) struct SalvageCounts {
 }
 
 /// The stored GC states of a store's partitions.
-#[derive(Default)]
 pub(crate) struct GcStates(Vec<(Bytes, Bytes)>);
 
 impl GcStates {

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::OnceLock;
 
-use rocksdb::{DB, DBRecoveryMode, IteratorMode, Options, ReadOptions, ReadTier, WriteOptions};
+use rocksdb::{DB, IteratorMode, Options, ReadOptions, ReadTier, WriteOptions};
 
 use super::damage::DamageMarker;
 use super::garbage::Garbage;
@@ -71,12 +71,16 @@ impl RocksStorage {
         Ok(store)
     }
 
-    /// Opens a damaged store read-only, as it was before the first corrupt part of its WAL. Changes no file.
+    /// Opens a damaged store read-only, as it was before the first corrupt part of its WAL. Changes no file. RocksDB stops
+    /// there only with its paranoid checks, so this can fail if a table file is lost.
     #[cfg(feature = "cli")]
     pub(crate) fn open_before_damage(data_dir: &Path) -> Result<Self, StorageError> {
+        let options = RocksOptions::default();
         let path = data_dir.join(DIRECTORY);
         let lock = StoreLock::acquire(&path)?;
-        Ok(Self::new(open_with_recovery(&path, DBRecoveryMode::PointInTime)?, lock, data_dir, &RocksOptions::default()))
+        let mut db = db_options(&options, &path);
+        db.set_wal_recovery_mode(rocksdb::DBRecoveryMode::PointInTime);
+        Ok(Self::new(open_read_only(&path, &db, &options)?, lock, data_dir, &options))
     }
 
     /// Opens a damaged store read-only, skipping corrupt parts of its WAL. Changes no file.
@@ -157,15 +161,11 @@ fn open_read_only(path: &Path, db: &Options, options: &RocksOptions) -> Result<D
 
 /// Opens a store read-only, even if it lacks table files or parts of its WAL.
 pub(super) fn open_leniently(path: &Path) -> Result<DB, StorageError> {
-    open_with_recovery(path, DBRecoveryMode::SkipAnyCorruptedRecord)
-}
-
-fn open_with_recovery(path: &Path, mode: DBRecoveryMode) -> Result<DB, StorageError> {
     let options = RocksOptions::default();
     // WAL tracking stays on: without it, RocksDB 11 crashes in a read-only open of a store that has tracked WALs.
     let mut lenient = db_options(&options, path);
     lenient.set_paranoid_checks(false);
-    lenient.set_wal_recovery_mode(mode);
+    lenient.set_wal_recovery_mode(rocksdb::DBRecoveryMode::SkipAnyCorruptedRecord);
     open_read_only(path, &lenient, &options)
 }
 
