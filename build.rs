@@ -17,7 +17,7 @@ fn main() {
     if has_incomplete_flush() {
         println!("cargo::rustc-cfg=incomplete_flush");
         println!(
-            "cargo::warning=RocksDB will not flush the drive's cache, so a power loss can lose acknowledged writes; add \
+            "cargo::warning=RocksDB will not flush the drive's cache, so a node with a data directory needs durability=os; add \
              -DHAVE_FULLFSYNC to CXXFLAGS"
         );
     }

@@ -16,7 +16,7 @@ use crate::platform::env::{Clock, Env, SkewedClock};
 use crate::platform::security::Security;
 use crate::platform::storage::flush_delay::{DelayedStorage, FlushDelay};
 use crate::platform::storage::memory::MemoryStorage;
-use crate::platform::storage::{Storage, StorageError};
+use crate::platform::storage::{Durability, Storage, StorageError};
 use crate::platform::transport::Transport;
 use crate::platform::transport::address::is_loopback;
 use crate::platform::transport::faults::FaultyTransport;
@@ -36,6 +36,8 @@ pub struct Builder {
     transport: Option<Arc<dyn Transport>>,
     peer_listen: Option<String>,
     insecure: bool,
+    /// Whether [`Builder::incomplete_flush`] was called.
+    has_incomplete_flush: bool,
     /// Whether [`Builder::cache_size`] was called.
     fixed_cache_size: bool,
     /// Whether the number of partitions is explicit, even if it is the default.
@@ -325,6 +327,14 @@ impl Builder {
         self
     }
 
+    /// Makes the node start as it would in a build for macOS without `-DHAVE_FULLFSYNC`.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn incomplete_flush(mut self) -> Self {
+        self.has_incomplete_flush = true;
+        self
+    }
+
     /// Sets a custom peer transport instead of TCP.
     #[must_use]
     #[doc(hidden)]
@@ -451,7 +461,20 @@ impl Builder {
         Ok(listeners)
     }
 
+    /// Fails if the node would acknowledge writes as flushed while they are in the drive's cache. See `build.rs`.
+    fn check_flush(&self) -> Result<(), ConfigError> {
+        let is_incomplete = cfg!(incomplete_flush) || self.has_incomplete_flush;
+        let uses_rocksdb = self.data_dir.is_some() && self.storage.is_none();
+        if is_incomplete && uses_rocksdb && self.config.node.durability == Durability::Flush {
+            let problem = "this build cannot flush the drive's cache; rebuild it with -DHAVE_FULLFSYNC in CXXFLAGS, or set \
+                           \"os\" to accept that a power loss can lose acknowledged writes";
+            return Err(ConfigError::new("node.durability", problem));
+        }
+        Ok(())
+    }
+
     async fn start_node(mut self) -> Result<Node, StartError> {
+        self.check_flush()?;
         let address = self.peer_listen_address().to_owned();
         let founding = self.founding_rule();
         self.options.check()?;

@@ -59,3 +59,22 @@ async fn unusable_addresses_fail_before_any_data_is_written() {
         assert!(error.contains(cause) && !data.exists(), "{error}");
     }
 }
+
+#[cfg(feature = "rocksdb")]
+#[tokio::test]
+async fn build_that_cannot_flush_opens_a_data_directory_only_with_durability_os() {
+    let _cpu = cpu::shared().await;
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    let builder = || Node::builder().incomplete_flush().peer_listen("127.0.0.1:0");
+
+    let error = builder().data_dir(&data).start().await.unwrap_err().to_string();
+    assert!(error.contains("node.durability") && error.contains("-DHAVE_FULLFSYNC"), "{error}");
+    assert!(!data.exists());
+
+    let mut config = quorate::node::Config::default();
+    config.node.durability = quorate::platform::storage::Durability::Os;
+    for builder in [builder().config(config).peer_listen("127.0.0.1:0").data_dir(&data), builder()] {
+        builder.start().await.unwrap().shutdown().await.unwrap();
+    }
+}

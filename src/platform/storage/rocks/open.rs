@@ -61,13 +61,6 @@ impl RocksStorage {
         let synced = SyncWatermark::create(&path, db.latest_sequence_number())?;
         let store = Self { synced: Some(synced), damage: Some(damage), ..Self::new(db, lock, data_dir, options) };
         store.record_earlier_deletions();
-        // Cargo hides the build script's warning if the crate is a dependency.
-        if cfg!(incomplete_flush) {
-            tracing::warn!(
-                "this build does not flush the drive's cache, so a power loss can lose acknowledged writes; rebuild it \
-                 with -DHAVE_FULLFSYNC in CXXFLAGS"
-            );
-        }
         Ok(store)
     }
 
