@@ -52,6 +52,8 @@ pub struct BucketDefaults {
     pub(crate) has_ttl: bool,
     /// Longest time for which a cache records the absence of a key.
     pub(crate) negative_ttl: Duration,
+    /// Maximum size of a value in bytes.
+    pub(crate) max_value: u64,
 }
 
 impl Default for BucketDefaults {
@@ -68,6 +70,7 @@ impl Default for BucketDefaults {
             accepts_overwrite: false,
             has_ttl: false,
             negative_ttl: Duration::ZERO,
+            max_value: BucketRules::BUILT_IN.max_value,
         }
     }
 }
@@ -101,6 +104,7 @@ impl BucketDefaults {
             replaces_only_seen,
             accepts_overwrite,
             has_ttl,
+            max_value: rules.max_value,
             ..Self::default()
         }
     }
@@ -126,7 +130,15 @@ impl BucketDefaults {
         let r = level(&view.r)?;
         let w = level(&view.w)?;
         let ttl = view.ttl.as_deref().and_then(|ttl| parse::duration(ttl).ok());
-        let rules = BucketRules { r, w, blind_writes, ttl, sloppy: view.sloppy, ..BucketRules::BUILT_IN };
+        let rules = BucketRules {
+            r,
+            w,
+            blind_writes,
+            ttl,
+            sloppy: view.sloppy,
+            max_value: view.max_value,
+            ..BucketRules::BUILT_IN
+        };
         let source = cache.filter(|cache| cache.origin.is_some() || cache.backing.is_some());
         let load_timeout = source.and_then(|cache| parse::duration(&cache.origin_timeout).ok()).unwrap_or_default();
         Ok(Self::new(&rules, view.kind(), load_timeout).with_negative_ttl(cache, ttl))

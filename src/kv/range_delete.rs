@@ -23,8 +23,9 @@ use crate::protocol::quorum::Level;
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::{Bucket, Mono, ObjectId};
 
-/// Number of keys that are deleted at once.
-const CONCURRENCY: usize = 32;
+/// Limits on the keys that are deleted at once. Each delete loads its value, and a listing does not show the sizes.
+const MAX_CONCURRENCY: u64 = 32;
+const MAX_LOADED_BYTES: u64 = 32 << 20;
 /// Delay after a refusal by a `max_rate`.
 const RATE_DELAY: Duration = Duration::from_millis(100);
 
@@ -38,10 +39,14 @@ pub(crate) struct RangeDelete<'a> {
     /// A second level at which each page is listed and each key is read.
     other_level: Option<Level>,
     is_linearizable: bool,
+    /// Whether a delete without a context replaces all that a read would find, so that no value has to be fetched.
+    overwrites: bool,
     /// The end of a single page's time. Without one, each request has the listing's timeout.
     deadline: Option<Mono>,
     w: Level,
     sloppy: bool,
+    /// Number of keys that are deleted at once.
+    pub(crate) concurrency: usize,
     /// Whether to delete without reading a context, even if the bucket refuses that.
     pub(crate) is_blind: bool,
     /// The number of acknowledged deletes so far.
@@ -68,6 +73,7 @@ impl<'a> RangeDelete<'a> {
             return Err(Error::bad_parameter(detail));
         }
         let (r, other_level) = listing_levels(listing.r, &defaults);
+        let write = WriteOptions { w: defaults.w, sloppy: defaults.sloppy, ..WriteOptions::default() };
         Ok(Self {
             kv,
             clock: clock_of(kv),
@@ -77,9 +83,11 @@ impl<'a> RangeDelete<'a> {
             listing: ListOptions { r, ..listing },
             other_level,
             is_linearizable: defaults.max_clock_drift.is_some(),
+            overwrites: r == defaults.w && defaults.should_overwrite(&write),
             deadline: None,
             w: defaults.w,
             sloppy: defaults.sloppy,
+            concurrency: (MAX_LOADED_BYTES / defaults.max_value.max(1)).clamp(1, MAX_CONCURRENCY) as usize,
             is_blind: false,
             deleted: 0,
         })
@@ -115,7 +123,7 @@ impl<'a> RangeDelete<'a> {
         let (first, others) = keys.split_at(keys.len().min(1));
         let mut done = 0;
         // The first key goes alone, because no cursor can stand before it.
-        for group in once(first).chain(others.chunks(CONCURRENCY)) {
+        for group in once(first).chain(others.chunks(self.concurrency)) {
             // The listing has paid for that key, so a page makes progress under any `max_rate`.
             let metering = if done == 0 { Metering::Admitted } else { Metering::New };
             let results = join_all(group.iter().map(|key| self.delete_key(&key.view, metering))).await;
@@ -185,7 +193,7 @@ impl<'a> RangeDelete<'a> {
     async fn delete_key(&self, listed: &KeyView, mut metering: Metering) -> Result<bool, Error> {
         let id = ObjectId::new(self.bucket.clone(), listed.key.clone());
         // In a linearizable bucket a context is a condition, and a read would load a whole collection.
-        if self.is_blind || self.is_linearizable {
+        if self.is_blind || self.is_linearizable || self.overwrites {
             match self.delete(&id, None, metering).await {
                 Err(error) if error.code == ErrorCode::ContextRequired && !self.is_blind => {
                     metering = Metering::Admitted

@@ -48,12 +48,14 @@ pub(super) async fn handle_batch(call: Call<'_>) -> Result<Reply, Problem> {
         ));
     }
     // An invalid query parameter affects every operation, so it fails the whole batch.
-    let explain = query.batch_options(&api.limits.get())?.explain;
+    let BatchDefaults { explain, timeout, .. } = query.batch_options(&api.limits.get())?;
     let as_envelope = accepts_envelope(&parts.headers);
     let key = idempotency_key(&parts.headers)?;
     let retry_age = params::retry_age(&parts.headers)?;
     let bytes = body::read_bounded(api, &parts.headers, std::mem::take(body), MAX_BATCH_BYTES).await?;
     let (bytes, _guard) = bytes.ok_or_else(too_large)?;
+    // An update is inside the body's object and its list of operations.
+    let _work = body::reserve_values(api, &bytes, 2 + body::UPDATE_LEVELS, timeout).await?;
     let documents = parse_operations(&bytes, caller)?;
     // The reservation now stands for the parsed operations.
     drop(bytes);

@@ -6,6 +6,8 @@
 //!
 //! [`RequestLimits::max_bodies`]: super::RequestLimits::max_bodies
 
+use std::time::Duration;
+
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
@@ -23,6 +25,7 @@ use crate::kv::{Error, ErrorCode, Update};
 use crate::protocol::types::json;
 use crate::protocol::types::secret::without_bom;
 use crate::server::listener::body_budget::{BodyReservation, SMALL_BODY_BYTES};
+use crate::server::listener::work_budget::{FEW_VALUES, WorkReservation};
 
 /// Maximum bytes of a rejected body to read and discard, so that a client that sends before reading gets the error
 /// instead of a connection reset. Equals the largest value any bucket accepts.
@@ -30,6 +33,9 @@ const MAX_DISCARD_BYTES: usize = LARGEST_OBJECT as usize;
 
 /// Maximum size of a JSON body in an admin or bucket request.
 const MAX_JSON_BYTES: usize = 1 << 20;
+
+/// Levels of an update that become values in memory. The values of a map's fields stay text.
+pub(super) const UPDATE_LEVELS: usize = 2;
 
 /// A complete body and its memory reservation.
 pub(super) type BufferedBody<'a> = (Bytes, BodyReservation<'a>);
@@ -57,9 +63,29 @@ pub(super) async fn read_update<'a>(
     headers: &HeaderMap,
     body: Body,
     max_value: usize,
-) -> Result<(Update, BodyReservation<'a>), Problem> {
-    let (bytes, reservation) = read_value(api, headers, body, max_value.saturating_add(MAX_JSON_BYTES)).await?;
-    Ok((parse_update(without_bom(&bytes)).map_err(invalid_body)?, reservation))
+    timeout: Duration,
+) -> Result<(Update, (BodyReservation<'a>, WorkReservation<'a>)), Problem> {
+    let (bytes, buffer) = read_value(api, headers, body, max_value.saturating_add(MAX_JSON_BYTES)).await?;
+    let work = reserve_values(api, &bytes, UPDATE_LEVELS, timeout).await?;
+    Ok((parse_update(without_bom(&bytes)).map_err(invalid_body)?, (buffer, work)))
+}
+
+/// Reserves the memory for the values in the outer `levels` of a JSON body. Waits for up to half of the request's timeout.
+pub(super) async fn reserve_values<'a>(
+    api: &'a Api,
+    text: &[u8],
+    levels: usize,
+    timeout: Duration,
+) -> Result<WorkReservation<'a>, Problem> {
+    let values = json::count_values(text, levels);
+    let max_bodies = api.limits.get().max_bodies;
+    let reserve = api.bodies.work.reserve_values(values, max_bodies);
+    if values <= FEW_VALUES {
+        return Ok(reserve.await);
+    }
+
+    let detail = "the node has reached its memory limit for large requests (node.limits.bodies); retry later";
+    Box::pin(api.env.timeout(timeout / 2, reserve)).await.map_err(|_| Error::overloaded(detail).into())
 }
 
 /// Parses an update. JavaScript sends NaN as null, so a null `increment` must not pass as an update that does nothing.
@@ -69,8 +95,7 @@ pub(super) fn parse_update(text: &[u8]) -> serde_json::Result<Update> {
         #[serde(default, deserialize_with = "json::present")]
         increment: Option<Option<IgnoredAny>>,
     }
-    // The values of a map's fields stay text.
-    json::check_count(text, 2)?;
+    json::check_count(text, UPDATE_LEVELS)?;
     let update: Update = json::from_object(text)?;
     if !update.names_entries() && matches!(json::from_slice(text)?, Increment { increment: Some(None) }) {
         return Err(serde::de::Error::custom("increment must be an integer, not null"));

@@ -48,6 +48,9 @@ pub(super) async fn delete_keys(call: Call<'_>) -> Result<Reply, Problem> {
     };
     let defaults = BucketDefaults { w, sloppy, ..api.kv.bucket_defaults(bucket.clone(), listing.timeout).await? };
     let mut deletion = RangeDelete::new(&*api.kv, bucket, range, listing, defaults)?;
+    let (steps, _memory) = api.bodies.work.reserve_steps(deletion.concurrency, limits.max_value, limits.max_bodies);
+    deletion.concurrency = steps;
+
     // Like a read, a page is repeated without an idempotency key.
     let cursor = deletion.one_page().await.map_err(|error| Problem::of_read(deletion.with_progress(error)))?;
     json(&DeletedPage { deleted: deletion.deleted, cursor })

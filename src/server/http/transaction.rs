@@ -21,6 +21,7 @@ pub(super) async fn transaction(call: Call<'_>) -> Result<Reply, Problem> {
     let bytes = body::read_bounded(api, &parts.headers, std::mem::take(body), MAX_TRANSACTION_BYTES).await?;
     let too_large = format!("a transaction's body must be at most {} MiB; split it", MAX_TRANSACTION_BYTES >> 20);
     let (bytes, _guard) = bytes.ok_or_else(|| Error::refused(ErrorCode::ValueTooLarge, too_large))?;
+    let _work = body::reserve_values(api, &bytes, usize::MAX, options.timeout).await?;
     let request = TransactionRequest {
         idempotency_key,
         retry_age: retry_age.map(|age| age.saturating_add(api.env.clock.now().since(begun.at))),

@@ -2,12 +2,17 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use super::work_budget::WorkBudget;
+
 /// Size up to which a body is accepted even if the budget is exhausted.
 pub(crate) const SMALL_BODY_BYTES: usize = 64 << 10;
 
-/// Total bytes of request bodies currently buffered.
 #[derive(Default)]
-pub(crate) struct BodyBudget(AtomicUsize);
+pub(crate) struct BodyBudget {
+    /// Total bytes of request bodies currently buffered.
+    buffered: AtomicUsize,
+    pub(crate) work: WorkBudget,
+}
 
 /// One request's share of the body budget, released on drop.
 pub(crate) struct BodyReservation<'a> {
@@ -24,7 +29,7 @@ impl<'a> BodyReservation<'a> {
     /// Adds `bytes` to the reservation and returns whether the request may continue.
     pub(crate) fn grow(&mut self, bytes: usize, max: usize) -> bool {
         self.bytes += bytes;
-        let all = self.budget.0.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let all = self.budget.buffered.fetch_add(bytes, Ordering::Relaxed) + bytes;
         // A body is always accepted if it is the only one, however low the limit.
         all <= max || self.bytes <= SMALL_BODY_BYTES || all == self.bytes
     }
@@ -32,6 +37,6 @@ impl<'a> BodyReservation<'a> {
 
 impl Drop for BodyReservation<'_> {
     fn drop(&mut self) {
-        self.budget.0.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.budget.buffered.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }

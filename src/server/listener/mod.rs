@@ -15,4 +15,5 @@ pub(crate) mod response_budget;
 pub(crate) mod socket;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;
+pub(crate) mod work_budget;
 mod write_timeout;

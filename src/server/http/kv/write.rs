@@ -92,15 +92,17 @@ pub(super) async fn handle_write(
 ) -> Result<ObjectResponse, Problem> {
     let wants_envelope = accepts_envelope(&parts.headers);
     let mut _body_memory = None;
+    let mut _update_memory = None;
     if parts.method != Method::DELETE {
         refuse_encodings(&parts.headers)?;
         let body = body.take().map_or_else(Body::empty, Body::new);
         if request.is_touch() {
             body::refuse_options(api, &parts.headers, body).await?;
         } else if parts.method == Method::PATCH {
-            let (update, reservation) = body::read_update(api, &parts.headers, body, max_body).await?;
+            let (update, reservation) =
+                body::read_update(api, &parts.headers, body, max_body, request.options.timeout).await?;
             request.patch = Some(update.into());
-            _body_memory = Some(reservation);
+            _update_memory = Some(reservation);
         } else {
             let (bytes, reservation) = body::read_value(api, &parts.headers, body, max_body).await?;
             request.value = Some(params::value(&parts.headers, bytes)?);
