@@ -71,8 +71,8 @@ pub(crate) trait PubSub: Send + Sync {
     /// Delivers a message, and returns the number of subscriptions that are known to have received it.
     fn publish(self: Arc<Self>, message: Published) -> BoxFuture<'static, u64>;
 
-    /// Counts the subscribers of each selected topic, on the nodes that respond.
-    fn census(&self, kind: TopicKind, selection: Selection) -> BoxFuture<'_, BTreeMap<Bytes, u64>>;
+    /// Counts the subscribers of each selected topic, on the nodes that respond. Returns `None` if one has too many.
+    fn census(&self, kind: TopicKind, selection: Selection) -> BoxFuture<'_, Option<BTreeMap<Bytes, u64>>>;
 
     /// Returns the number of this node's topics of a kind.
     fn local_topics(&self, kind: TopicKind) -> usize;

@@ -33,6 +33,8 @@ pub(crate) enum CommandError {
     Overflow,
     #[error("ERR invalid expire time in '{0}' command")]
     InvalidExpiry(&'static str),
+    #[error("ERR invalid expire time: it can be at most 3650 days ahead; to keep a key longer, give it no expiry")]
+    ExpiryTooLate,
     #[error("ERR Unsupported option {0}")]
     UnknownOption(String),
     #[error("ERR Unrecognized XCLAIM option '{0}'")]

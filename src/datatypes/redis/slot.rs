@@ -21,9 +21,6 @@ use crate::protocol::types::Wall;
 use crate::protocol::types::collect::CollectMap as _;
 use crate::protocol::types::entry::{Change, Entry, Rejection};
 
-/// The longest time to live of any value. `quorate import` would refuse a later expiry.
-const LONGEST_TTL: Duration = Duration::from_secs(3650 * 86_400);
-
 /// Number of steps that selecting another key takes.
 const STEPS_PER_KEY: usize = 20;
 /// Maximum size of the values that a program's output may hold beyond its usual limit.
@@ -260,13 +257,13 @@ impl<'a> Slot<'a> {
         self.copy.entry.as_ref()?.expires_at
     }
 
-    /// Sets or removes the expiry of the value. A time that has passed deletes it, and one too far ahead is capped.
+    /// Sets or removes the expiry of the value. A time that has passed deletes it.
     pub(super) fn set_expiry(&mut self, expires_at: Option<Wall>) {
         if expires_at.is_some_and(|at| at <= self.now) {
             self.delete();
         } else if let Some(entry) = &mut self.copy.entry {
             self.copy.is_touched |= expires_at.is_some();
-            entry.expires_at = expires_at.map(|at| at.min(self.now + LONGEST_TTL));
+            entry.expires_at = expires_at;
         }
     }
 
@@ -408,7 +405,8 @@ impl KeyCopy<'_> {
     ) -> Result<Change, Rejection> {
         let original = self.original.as_deref();
         let Some(mut entry) = self.entry else {
-            return Ok(if original.is_some() { Change::Delete } else { Change::Keep });
+            // A key that was created and deleted again gets a new version too, so that a `WATCH` of it fails.
+            return Ok(if original.is_some() || self.is_touched { Change::Delete } else { Change::Keep });
         };
         let mut max_len = max_value;
         if let Some(collection) = self.collection

@@ -201,10 +201,12 @@ fn default_ttl_applies_to_new_and_replaced_values() {
 }
 
 #[test]
-fn expiry_is_capped_at_the_latest_that_import_accepts() {
+fn expiry_is_refused_beyond_the_latest_that_import_accepts() {
     let mut key = Key::new();
-    key.run("SET k v PXAT 9223372036854775807");
-    assert_eq!(key.entry.unwrap().expires_at, Some(NOW + crate::kv::LONGEST_TTL));
+    let latest = NOW + crate::kv::LONGEST_TTL;
+    key.run(&format!("SET k v PXAT {}", latest.0));
+    assert!(key.run(&format!("PEXPIREAT k {}", latest.0 + 1)).starts_with("-ERR invalid expire time"));
+    assert_eq!(key.entry.unwrap().expires_at, Some(latest));
 }
 
 #[test]

@@ -84,4 +84,7 @@ pub(crate) struct SubscriberCounts {
     pub(crate) names: Vec<Bytes>,
     #[prost(uint64, repeated, tag = "2")]
     pub(crate) counts: Vec<u64>,
+    /// Whether the names are left out for their size.
+    #[prost(bool, tag = "3")]
+    pub(crate) is_too_large: bool,
 }

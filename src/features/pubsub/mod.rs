@@ -83,10 +83,11 @@ impl Broker {
                 let comparisons = pattern.len() * all.iter().map(|(name, _)| name.len()).sum::<usize>();
                 compute(comparisons > 1 << 20, || topics::matching(all, pattern)).await
             }
-            None => self.topics.lock().counts_of(kind, names),
+            None => Some(self.topics.lock().counts_of(kind, names)),
         };
-        let (names, counts) = counts.into_iter().unzip();
-        SubscriberCounts { names, counts }
+        let is_too_large = counts.is_none();
+        let (names, counts) = counts.into_iter().flatten().unzip();
+        SubscriberCounts { names, counts, is_too_large }
     }
 }
 
@@ -122,7 +123,7 @@ impl PubSub for Broker {
         })
     }
 
-    fn census(&self, kind: TopicKind, selection: Selection) -> BoxFuture<'_, BTreeMap<Bytes, u64>> {
+    fn census(&self, kind: TopicKind, selection: Selection) -> BoxFuture<'_, Option<BTreeMap<Bytes, u64>>> {
         Box::pin(async move {
             let (pattern, names) = match selection {
                 Selection::Matching(pattern) => (Some(pattern), Vec::new()),
@@ -136,10 +137,13 @@ impl PubSub for Broker {
                 join_all(members.into_iter().map(|member| self.peers.send(member, &request, CENSUS_TIMEOUT))).await;
             let here = self.count_here(&request).await;
             let mut total = BTreeMap::new();
-            for SubscriberCounts { names, counts } in replies.into_iter().flatten().chain([here]) {
+            for SubscriberCounts { names, counts, is_too_large } in replies.into_iter().flatten().chain([here]) {
+                if is_too_large {
+                    return None;
+                }
                 names.into_iter().zip(counts).for_each(|(name, count)| *total.entry(name).or_default() += count);
             }
-            total
+            Some(total)
         })
     }
 

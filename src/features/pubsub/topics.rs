@@ -138,12 +138,9 @@ impl Topics {
     }
 }
 
-/// Returns the first topics that match a pattern.
-pub(super) fn matching(counts: Vec<(Bytes, u64)>, pattern: &[u8]) -> Vec<(Bytes, u64)> {
-    let mut bytes = 0;
-    let fits = |(name, _): &(Bytes, u64)| {
-        bytes += name.len() + size_of::<u64>();
-        bytes <= MAX_LISTED_BYTES
-    };
-    counts.into_iter().filter(|(name, _)| glob_matches(pattern, name)).take_while(fits).collect()
+/// Returns the topics that match a pattern, or `None` if they exceed the size of one reply.
+pub(super) fn matching(mut counts: Vec<(Bytes, u64)>, pattern: &[u8]) -> Option<Vec<(Bytes, u64)>> {
+    counts.retain(|(name, _)| glob_matches(pattern, name));
+    let bytes: usize = counts.iter().map(|(name, _)| name.len() + size_of::<u64>()).sum();
+    (bytes <= MAX_LISTED_BYTES).then_some(counts)
 }

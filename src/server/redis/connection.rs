@@ -1,7 +1,7 @@
 //! The life of one connection. It alternates between running the commands that have arrived and waiting for its socket.
 //!
 //! When the node drains, the connection reads no more input, finishes the commands that it has read, and closes.
-//! The node refuses those that have not started, as `outage` describes.
+//! The node refuses those that have not started, as `resend` describes.
 
 use std::future::poll_fn;
 use std::io;
@@ -10,19 +10,24 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
+use tokio::io::AsyncReadExt;
 
 use super::blocking::{Waiter, Woken};
 use super::decoder::{Decoder, Frame, Limits, ProtocolError};
 use super::failure::Failure;
 use super::linger;
-use super::metering::LocalHits;
+use super::metering::{LEAVE_GRACE, LocalHits};
+use super::outage;
+use super::output::Output;
 use super::pipeline::Pipeline;
 use super::server::Server;
 use super::session::Session;
-use super::socket::{InputState, Socket};
+use super::socket::{InputState, READ_BYTES, Socket};
 use crate::datatypes::redis::Reply;
 use crate::server::listener::accept::{ServeLimits, Stream};
 use crate::server::listener::connections::{CloseSignal, Connection};
+use crate::server::listener::work_budget::FEW_VALUES;
 
 pub(super) async fn serve(server: Arc<Server>, io: impl Stream, connection: Arc<Connection>, limits: ServeLimits) {
     let registration = server.clients.register(Arc::clone(&connection), server.env.clock.now(), &server.metrics);
@@ -91,6 +96,7 @@ impl<Io: Stream> Served<'_, Io> {
         };
         session.held.clear();
         session.has_served = false;
+        session.burst.add_write(&result);
         session.answer(vec![result], &mut socket.output);
         if session.is_cut_off {
             socket.state = InputState::Ended;
@@ -136,9 +142,8 @@ impl<Io: Stream> Served<'_, Io> {
                 continue;
             }
             hits.flush(session);
-            let args = frame.words().map(Bytes::copy_from_slice).collect();
             // Boxed, so that an idle connection and a cache hit need no memory for the other commands.
-            presence.watch(io, &mut ahead, Box::pin(session.receive(args, &mut pipeline, output))).await;
+            presence.watch(io, &mut ahead, Box::pin(receive(session, &frame, &mut pipeline, output))).await;
             if session.has_quit || session.is_cut_off {
                 break Ok(InputState::Ended);
             }
@@ -155,6 +160,13 @@ impl<Io: Stream> Served<'_, Io> {
         if !pipeline.is_empty() {
             presence.watch(io, &mut ahead, Box::pin(pipeline.run(session, output))).await;
         }
+        if session.burst.is_interrupted() && ahead.is_empty() {
+            // Input that arrives before the error is sent belongs to the same pipeline. The next read reports a failure.
+            ahead.reserve(READ_BYTES);
+            let _ = io.read_buf(&mut ahead).now_or_never();
+        }
+        session.burst.end_input(consumed < input.len() || !ahead.is_empty() || session.waiter.is_some());
+
         session.server.metrics.redis.commands.inc_by(commands);
         let ended = if session.is_cut_off { Ok(InputState::Ended) } else { ended };
         self.socket.state = ended.unwrap_or_else(|error| {
@@ -166,6 +178,41 @@ impl<Io: Stream> Served<'_, Io> {
         self.socket.input.extend_from_slice(&ahead);
         !ahead.is_empty()
     }
+}
+
+/// Passes a command to the session. One that runs with many arguments first waits for their memory, before they are copied.
+async fn receive(session: &mut Session<'_>, frame: &Frame<'_>, pipeline: &mut Pipeline, output: &mut Output<'_>) {
+    let args = || frame.words().map(Bytes::copy_from_slice).collect();
+    let is_named = |name: &[u8]| frame.words().next().is_some_and(|own| own.eq_ignore_ascii_case(name));
+    let values = match session.transaction.is_open() {
+        false => frame.words().len(),
+        true if is_named(b"exec") => session.transaction.queued_arguments(),
+        true => 0,
+    };
+    if values <= FEW_VALUES {
+        return session.receive(args(), pipeline, output).await;
+    }
+
+    Box::pin(pipeline.run(session, output)).await;
+    if session.is_cut_off {
+        return;
+    }
+
+    let (server, client) = (session.server, session.client);
+    let max_bodies = server.limits.get().max_bodies;
+    let memory = tokio::select! {
+        biased;
+        memory = server.bodies.work.reserve_values(values, max_bodies) => Some(memory),
+        () = outage::until_abandoned(server, client, LEAVE_GRACE) => None,
+    };
+    // A client that has left sends the command again.
+    let Some(_memory) = memory.filter(|_| !client.presence.has_left()) else {
+        let detail = "the node has reached its memory limit for large requests (node.limits.bodies)";
+        return session.fail_unstarted(Failure::TryAgain(detail.into()), is_named(b"watch"), is_named(b"exec"), output);
+    };
+
+    session.receive(args(), pipeline, output).await;
+    Box::pin(pipeline.run(session, output)).await;
 }
 
 fn limits_of(session: &Session<'_>) -> Limits {

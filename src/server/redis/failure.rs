@@ -21,6 +21,9 @@ pub(super) enum Failure {
     /// Like `TryAgain`, but the cause is a limit or lies outside the cluster, so the node neither retries nor disconnects.
     #[error("TRYAGAIN {0}")]
     Declined(String),
+    /// A `TryAgain` in a pipeline of which a write has run. After that prefix, go-redis would repeat the whole pipeline.
+    #[error("ERR this command was not applied: {0}")]
+    Interrupted(String),
     /// A failed health check. Clients know this prefix as that of a server that cannot serve yet: redis-py drops the
     /// connection, and go-redis retries.
     #[error("LOADING {0}")]

@@ -17,9 +17,9 @@ use crate::kv::{Error, ErrorReason};
 use crate::platform::metrics::OutcomeLabel;
 use crate::platform::request::{Client, Timeline};
 
-/// Time after which a command that waits for a `max_rate` is dropped if its client has left. A client may also close its
+/// Time after which a command that waits to start is dropped if its client has left. A client may also close its
 /// side of the connection after a pipeline, and still expect it to run.
-const LEAVE_GRACE: Duration = Duration::from_secs(1);
+pub(super) const LEAVE_GRACE: Duration = Duration::from_secs(1);
 
 impl<'a> Session<'a> {
     /// Describes a command for the meter, unless it concerns only the connection or the node.
@@ -163,7 +163,9 @@ fn ended<'a>(result: Result<Option<&Reply>, &'a Failure>) -> Ended<'a> {
     };
     let (outcome, error) = match failure {
         Failure::Unknown(_) => (OutcomeLabel::Unknown, Some("unknown")),
-        Failure::TryAgain(_) | Failure::Declined(_) => (OutcomeLabel::NotApplied, Some("try_again")),
+        Failure::TryAgain(_) | Failure::Declined(_) | Failure::Interrupted(_) => {
+            (OutcomeLabel::NotApplied, Some("try_again"))
+        }
         Failure::WatchedKeyChanged => (OutcomeLabel::NotApplied, None),
         _ => (OutcomeLabel::NotApplied, Some("refused")),
     };

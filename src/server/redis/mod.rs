@@ -3,8 +3,8 @@
 //! A `connection` runs the `decoder` and passes each command to its `session`, which checks the caller's `access`.
 //! Commands on keys wait in a `pipeline`, and then run on their `database` as pure programs of `datatypes::redis`. One
 //! that is `blocking` runs again when its keys change. `pubsub` and `tracking` reach a connection through its
-//! `mailbox`. An `outage` makes commands wait, and a write whose reply is lost gets a `repeat`. The other files hold the
-//! commands that concern several keys, the connection or the node.
+//! `mailbox`. An `outage` makes commands wait, and a write whose reply is lost gets a `repeat`. If a command still fails,
+//! `resend` decides how its client learns that. The other files hold the commands that concern several keys, the connection or the node.
 
 mod access;
 mod across_keys;
@@ -35,6 +35,7 @@ mod port;
 mod pubsub;
 mod redelivery;
 mod repeat;
+mod resend;
 mod scan;
 mod scripts;
 mod server;

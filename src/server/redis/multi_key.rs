@@ -1,4 +1,4 @@
-//! `MGET`, `MSET`, `DEL` and `EXISTS`. They also work without a transaction, in parts.
+//! `MGET`, `MSET`, `DEL` and `EXISTS`. They run in parts only where a `MULTI` would.
 
 use std::collections::BTreeSet;
 
@@ -12,20 +12,33 @@ use super::session::Call;
 use crate::datatypes::redis::{Reply, ValueType};
 
 impl Database<'_> {
+    /// Returns whether a request that cannot be atomic runs anyway. By default it does only if the bucket's kind makes no
+    /// request across keys atomic. Libraries wrap pipelines in `MULTI`, and could not use such a bucket otherwise.
+    pub(super) fn may_run_in_parts(&self) -> bool {
+        !self.server.refuse_cross_key && (self.server.split_transactions || !self.kind.is_atomic())
+    }
+
     pub(super) async fn run_on_keys(&self, call: Call) -> Result<Reply, Failure> {
         let args = &call.args[1..];
-        let is_refused = self.server.refuse_cross_key && call.is_write();
         let mut is_too_large = false;
-        if self.has_transactions() {
+        if self.kind.is_atomic() {
+            let may_split = self.may_run_in_parts();
             match self.run_atomically(vec![call.clone()], None).await {
-                Err(Failure::NoTransaction(_)) if !is_refused => is_too_large = true,
-                Err(Failure::DiskFull(_)) if !is_refused && call.command.name != "mset" => {}
+                Err(Failure::NoTransaction(_)) if may_split => is_too_large = true,
+                Err(Failure::DiskFull(_)) if may_split && call.command.name != "mset" => {}
+                Err(Failure::NoTransaction(limit)) => {
+                    return Err(Failure::NoTransaction(format!("{limit}; send fewer keys in each command")));
+                }
+                Err(Failure::DiskFull(detail)) if call.command.name != "mset" => {
+                    return Err(Failure::DiskFull(format!("{detail}; a DEL of one key still works")));
+                }
                 result => return result?.pop().ok_or(Failure::SYNTAX),
             }
         }
+
         match call.command.name {
             "mget" => self.mget(args).await,
-            "mset" if is_refused => {
+            "mset" if self.server.refuse_cross_key => {
                 Err(Failure::invalid("this MSET would not be atomic, and node.redis.refuse_cross_key is set"))
             }
             "mset" => self.mset(args).await,

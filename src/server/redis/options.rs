@@ -19,7 +19,7 @@ pub struct RedisOptions {
     pub databases: Vec<String>,
     /// Whether to refuse a write across keys that would not be atomic (`node.redis.refuse_cross_key`).
     pub refuse_cross_key: bool,
-    /// Whether a `MULTI` that cannot be atomic runs in parts, even in a bucket that has transactions. Setting
+    /// Whether a request that cannot be atomic runs in parts, even in a bucket that has transactions. Setting
     /// `node.redis.refuse_cross_key` to `false` turns this on. It has no effect beside [`Self::refuse_cross_key`].
     pub split_transactions: bool,
     /// Whether a pipeline's commands on different keys may take effect in any order (`node.redis.unordered_pipelines`).
@@ -29,8 +29,8 @@ pub struct RedisOptions {
     pub redeliver_pops: bool,
     /// Time for which a command waits for slow or missing replicas (`node.redis.timeout`).
     pub timeout: Duration,
-    /// Whether a command that the cluster cannot serve gets `TRYAGAIN` or `UNKNOWN`. Otherwise its connection is closed
-    /// (`node.redis.error_replies`).
+    /// Whether a command that the cluster cannot serve gets `TRYAGAIN` (`node.redis.error_replies`). Otherwise its
+    /// connection is closed, unless a resend could apply a write twice.
     pub error_replies: bool,
 }
 

@@ -1,7 +1,7 @@
 //! The behaviour of commands while the cluster cannot serve them.
 //!
-//! Redis clients have no retry logic for error replies, and job queue workers exit on one. So a command waits, and if it must
-//! fail, its connection is closed, which they all survive.
+//! Redis clients have no retry logic for error replies, and job queue workers exit on one. So a command waits. If it must
+//! fail, `resend` decides how.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -16,10 +16,7 @@ use tokio_util::io::poll_read_buf;
 
 use super::clients::Client;
 use super::failure::Failure;
-use super::output::Output;
 use super::server::Server;
-use super::session::Session;
-use crate::datatypes::redis::Reply;
 use crate::platform::request::RequestContext;
 use crate::protocol::pacing::Backoff;
 
@@ -113,33 +110,5 @@ pub(super) async fn retry<T, F: Future<Output = Result<T, Failure>>>(
             return Err(Failure::TryAgain(cause));
         }
         retries += 1;
-    }
-}
-
-impl Session<'_> {
-    /// Queues the replies of commands that have run, or ends the connection at the first that the cluster could not serve.
-    pub(super) fn answer(&mut self, results: Vec<Result<Reply, Failure>>, output: &mut Output<'_>) {
-        self.has_served |= results.iter().any(|result| !matches!(result, Err(Failure::TryAgain(_))));
-        for result in results {
-            match &result {
-                // A draining node promises that a command without a reply was not applied. Without the error, a client
-                // could also repeat a pipeline of which a part has run.
-                Err(_) if self.server.error_replies || (self.has_served && self.server.node.is_draining()) => {}
-                Err(failure) if failure.is_outage() && !self.is_cut_off => {
-                    let remote = self.client.connection.remote.map(tracing::field::display);
-                    tracing::warn!(
-                        remote,
-                        cause = failure.to_string(),
-                        "closing a Redis connection whose command failed"
-                    );
-                    self.is_cut_off = true;
-                }
-                _ => {}
-            }
-            let reply = self.server.reply(result);
-            if !self.is_cut_off {
-                output.push(&reply, self.protocol);
-            }
-        }
     }
 }

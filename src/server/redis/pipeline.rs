@@ -44,7 +44,12 @@ impl Pipeline {
         }
         let calls = std::mem::take(&mut self.0);
         let mut run = Run::start(session.server, calls.iter().filter_map(|call| session.describe(call)));
+        let writes: Vec<_> = calls.iter().map(Call::is_write).collect();
         let results = Run::scope(run.as_deref(), run_all(session, calls)).await;
+        for (result, _) in results.iter().zip(writes).filter(|(_, is_write)| *is_write) {
+            session.burst.add_write(result);
+        }
+
         run.iter_mut().for_each(|run| run.finish(results.iter().map(|result| result.as_ref().map(Some))));
         session.last_run = run;
         session.held.clear();

@@ -106,13 +106,16 @@ impl Server {
         args.iter().try_for_each(|name| CommandError::check_message(name, b""))?;
         let kind = if subcommand.starts_with("shard") { TopicKind::ShardChannel } else { TopicKind::Channel };
         let matching = Selection::Matching(args.first().cloned().unwrap_or(Bytes::from_static(b"*")));
+        let too_many = || Failure::invalid("a node has over 4 MiB of matching channels; use a narrower pattern");
         match (subcommand.as_str(), args.len()) {
             ("channels" | "shardchannels", 0 | 1) => {
-                Ok(Reply::bulks(self.broker.census(kind, matching).await.into_keys()))
+                Ok(Reply::bulks(self.broker.census(kind, matching).await.ok_or_else(too_many)?.into_keys()))
             }
-            ("numpat", 0) => Ok(Reply::count(self.broker.census(TopicKind::Pattern, matching).await.len())),
+            ("numpat", 0) => {
+                Ok(Reply::count(self.broker.census(TopicKind::Pattern, matching).await.ok_or_else(too_many)?.len()))
+            }
             ("numsub" | "shardnumsub", ..=MAX_COUNTED) => {
-                let counts = self.broker.census(kind, Selection::Named(args.to_vec())).await;
+                let counts = self.broker.census(kind, Selection::Named(args.to_vec())).await.ok_or_else(too_many)?;
                 let pair = |name: &Bytes| {
                     [Reply::Bulk(name.clone()), Reply::count(counts.get(name).map_or(0, |count| *count as usize))]
                 };

@@ -163,7 +163,9 @@ impl Server {
         let metrics = &self.metrics.redis;
         match failure {
             Failure::Unknown(_) => drop(metrics.unknown_outcomes.inc()),
-            Failure::TryAgain(_) | Failure::Declined(_) => drop(metrics.retryable_errors.inc()),
+            Failure::TryAgain(_) | Failure::Declined(_) | Failure::Interrupted(_) => {
+                metrics.retryable_errors.inc();
+            }
             Failure::Protocol(_) => drop(metrics.protocol_errors.inc()),
             _ => {}
         }

@@ -13,6 +13,7 @@ use super::metering::{LocalHits, Run};
 use super::output::Output;
 use super::pipeline::Pipeline;
 use super::pubsub::{Subscriptions, subscription_change};
+use super::resend::Burst;
 use super::server::Server;
 use super::tracking::Tracking;
 use super::transaction::Transaction;
@@ -83,6 +84,7 @@ pub(super) struct Session<'a> {
     pub(super) is_cut_off: bool,
     /// Whether the node has begun one of the commands that have arrived together.
     pub(super) has_served: bool,
+    pub(super) burst: Burst,
     /// Whether the last command has waited for a `max_rate`.
     pub(super) was_delayed: bool,
 }
@@ -106,6 +108,7 @@ impl<'a> Session<'a> {
             has_quit: false,
             is_cut_off: false,
             has_served: false,
+            burst: Burst::default(),
             was_delayed: false,
         }
     }
@@ -183,7 +186,13 @@ impl<'a> Session<'a> {
                 if self.is_cut_off {
                     return;
                 }
+                if let Err(failure) = self.burst.check_order(&call) {
+                    return self.answer(vec![Err(failure)], output);
+                }
+
                 let is_multi = call.command.name == "multi";
+                let calls = if is_exec { self.transaction.queued() } else { std::slice::from_ref(&call) };
+                let writes = calls.iter().any(|call| call.is_write() || call.command.publishes());
                 let mut run = self.start_alone(&call);
                 let result = Run::scope(run.as_deref(), Box::pin(self.run_alone(call, wait, output))).await;
                 run.iter_mut().for_each(|run| run.finish([result.as_ref().map(Option::as_ref)].into_iter()));
@@ -192,16 +201,14 @@ impl<'a> Session<'a> {
                     Some(result) if is_multi => result,
                     result => {
                         self.held.clear();
+                        result.iter().filter(|_| writes).for_each(|result| self.burst.add_write(result));
                         return self.answer(Vec::from_iter(result), output);
                     }
                 }
             }
-            // No later command may overtake one that has waited in vain.
             Err(failure) if failure.is_outage() && !self.server.error_replies => {
                 Box::pin(pipeline.run(self, output)).await;
-                self.answer(vec![Err(failure)], output);
-                self.is_cut_off = true;
-                return;
+                return self.fail_unstarted(failure, is_watch, is_exec, output);
             }
             Err(failure) if is_exec => {
                 Box::pin(pipeline.run(self, output)).await;
@@ -222,6 +229,19 @@ impl<'a> Session<'a> {
         if !self.is_cut_off {
             output.push(&self.server.reply(result), self.protocol);
         }
+    }
+
+    /// Fails a command that has waited in vain to start.
+    pub(super) fn fail_unstarted(&mut self, failure: Failure, is_watch: bool, is_exec: bool, output: &mut Output<'_>) {
+        if is_exec {
+            self.transaction = Transaction::default();
+        } else if is_watch {
+            self.transaction.reject_watch();
+        }
+        self.answer(vec![Err(failure)], output);
+
+        // No later command may overtake it.
+        self.is_cut_off |= !self.server.error_replies && !self.burst.is_interrupted();
     }
 
     /// Returns whether a command can run together with its neighbours. Those on several keys need a transaction for that.
@@ -265,6 +285,7 @@ impl<'a> Session<'a> {
     async fn admit(&mut self, args: Vec<Bytes>, queue: Queue) -> Result<Call, Failure> {
         let call = Call::new(args)?;
         self.authorize(&call)?;
+        self.burst.check_order(&call)?;
         let name = call.command.name;
         if self.only_listens() && subscription_change(name).is_none() && !matches!(name, "ping" | "quit" | "reset") {
             return Err(Failure::Subscribed(name));

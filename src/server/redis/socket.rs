@@ -21,7 +21,7 @@ use crate::server::listener::body_budget::{BodyReservation, SMALL_BODY_BYTES};
 use crate::server::listener::connections::CloseSignal;
 
 /// Size of the input buffer, unless a command needs more.
-const READ_BYTES: usize = 16 << 10;
+pub(super) const READ_BYTES: usize = 16 << 10;
 
 /// The reason that the connection stopped running commands.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -71,6 +71,10 @@ impl Transaction {
         self.queue.as_ref().map(|queue| queue.calls.len())
     }
 
+    pub(super) fn queued_arguments(&self) -> usize {
+        self.queue.as_ref().map_or(0, |queue| queue.arguments)
+    }
+
     pub(super) fn queued_bytes(&self) -> usize {
         self.queue.as_ref().map_or(0, |queue| {
             queue.bytes + queue.arguments * size_of::<Bytes>() + queue.calls.len() * size_of::<Call>()
@@ -206,7 +210,7 @@ impl Session<'_> {
         }
         if uses_all_keys
             && calls.iter().filter(|call| call.command.scope != Scope::Connection).count() > 1
-            && database.as_ref().is_some_and(|database| !may_run_in_parts(database))
+            && database.as_ref().is_some_and(|database| !database.may_run_in_parts())
         {
             return Err(Failure::Aborted(NOT_ISOLATED));
         }
@@ -233,7 +237,7 @@ impl Session<'_> {
         let mut atomic = match result {
             Err(Failure::DiskFull(detail)) if !only_deletes => return Err(Failure::DiskFull(detail)),
             Err(Failure::NoTransaction(_) | Failure::DiskFull(_))
-                if watched.is_none() && may_run_in_parts(&database) =>
+                if watched.is_none() && database.may_run_in_parts() =>
             {
                 return self.exec_in_order(Some(&database), steps).await;
             }
@@ -318,12 +322,6 @@ impl Session<'_> {
             }
         }
     }
-}
-
-/// Returns whether a transaction that cannot be atomic runs anyway. Libraries wrap pipelines in `MULTI`, so by default it does
-/// where no transaction can be atomic.
-fn may_run_in_parts(database: &Database<'_>) -> bool {
-    !database.server.refuse_cross_key && (database.server.split_transactions || !database.has_transactions())
 }
 
 /// Returns the command of each step that runs in the program. A `PUBLISH` before a script does, so that its message precedes

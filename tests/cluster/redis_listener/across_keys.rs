@@ -90,10 +90,13 @@ async fn no_client_sees_a_later_command_of_a_pipeline_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_beyond_the_limits_of_a_transaction_run_in_parts() {
+async fn commands_beyond_the_limits_of_a_transaction_are_refused() {
     let _cpu = cpu::exclusive().await;
     let nodes = cluster(1, |_| {}).await;
     let mut client = connect(&nodes[0]).await;
+    assert!(client.call(&oversized_mset()).await.starts_with("-ERR a transaction can write at most"));
+    client.expect(&[("DBSIZE", "0")]).await;
+
     let keys: Vec<_> = (0..66).map(|index| format!("k{index}")).collect();
     for keys in keys.chunks(11) {
         client.expect(&[MULTI]).await;
@@ -109,9 +112,29 @@ async fn commands_beyond_the_limits_of_a_transaction_run_in_parts() {
     ] {
         client.expect(&[(&format!("EVAL \"{script}\" 0"), error)]).await;
     }
-    client.expect(&[(&format!("EXISTS {names}"), "66")]).await;
-    client.expect(&[(&format!("DEL {names}"), "66"), ("DBSIZE", "0")]).await;
+    for name in ["EXISTS", "TOUCH", "MGET", "DEL", "UNLINK"] {
+        client.expect(&[(&format!("{name} {names}"), "-ERR the keys of a transaction can hold")]).await;
+    }
+    client.expect(&[("DBSIZE", "66")]).await;
+
     let empty_key = "\"redis.call('SET', 'a', 1) redis.call('SET', '', 1)\"";
     client.expect(&[(&format!("EVAL {empty_key} 0"), "-ERR a key must be"), ("EXISTS a", "0")]).await;
+    stop(nodes).await;
+}
+
+/// Returns an `MSET` of 17 values of almost 1 MiB.
+fn oversized_mset() -> String {
+    let value = "x".repeat(1_000_000);
+    let pairs: String = (10..27).map(|key| format!("\r\n$2\r\n{key}\r\n$1000000\r\n{value}")).collect();
+    format!("*35\r\n$4\r\nMSET{pairs}")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_mset_runs_in_parts_if_the_operator_has_chosen_so() {
+    let _cpu = cpu::shared().await;
+    let nodes = cluster(1, |options| options.redis.split_transactions = true).await;
+    let mut client = connect(&nodes[0]).await;
+    assert_eq!(client.call(&oversized_mset()).await, "OK");
+    client.expect(&[("DBSIZE", "17")]).await;
     stop(nodes).await;
 }

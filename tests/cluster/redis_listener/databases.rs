@@ -173,3 +173,34 @@ async fn only_large_flushes_change_the_layout_and_none_does_with_a_node_down() {
     assert_eq!(purges(), before + 1);
     stop(nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expiry_is_exact_or_refused_in_every_kind_of_bucket() {
+    const YEAR: u64 = 365 * 86_400;
+    let _cpu = cpu::shared().await;
+    let nodes = cluster(1, |_| {}).await;
+    let kinds = [("mode", "linearizable"), ("role", "cache"), ("mode", "lww"), ("mode", "counter")];
+    for (database, (setting, kind)) in kinds.into_iter().enumerate() {
+        configure(&nodes, &format!("redis{database}"), serde_json::json!({ setting: kind })).await;
+        let mut client = connect(&nodes[0]).await;
+        client.expect(&[(&format!("SELECT {database}"), "OK")]).await;
+        client.call(if kind == "counter" { "INCR k" } else { "SET k 1" }).await;
+
+        let commands: &[&str] = match kind {
+            "lww" => &["SET k 1 EX @", "SETEX k @ 1"],
+            "counter" => &["EXPIRE k @", "PEXPIRE k @000"],
+            _ => &["SET k 1 EX @", "PSETEX k @000 1", "GETEX k EX @", "EXPIRE k @"],
+        };
+        for command in commands {
+            let reply = client.call(&command.replace('@', &(10 * YEAR).to_string())).await;
+            assert!(!reply.starts_with('-'), "{kind}: {command}: {reply}");
+            let expiry = client.call("EXPIRETIME k").await;
+            let ttl: u64 = client.call("TTL k").await.parse().unwrap();
+            assert!(ttl.abs_diff(10 * YEAR) < 3600, "{kind}: {command}: {ttl}");
+
+            let too_long = command.replace('@', &(20 * YEAR).to_string());
+            client.expect(&[(&too_long, "-ERR invalid expire time"), ("EXPIRETIME k", &expiry)]).await;
+        }
+    }
+    stop(nodes).await;
+}

@@ -155,6 +155,14 @@ async fn other_clients_are_served_while_a_script_runs() {
     }
 }
 
+/// Stops two of three nodes, and waits until the first knows that, so that it sends them no write.
+async fn lose_majority(nodes: &mut Vec<quorate::Node>) {
+    crate::support::embedded::stop(nodes.split_off(1)).await;
+    let down =
+        || quorate::kv::admin::NodeView::status(&nodes[0]).members.iter().filter(|node| node.state == "down").count();
+    crate::support::wait::until("two members are down", async || down() == 2).await;
+}
+
 #[tokio::test]
 async fn without_a_majority_commands_report_that_nothing_changed() {
     let _cpu = cpu::shared().await;
@@ -165,10 +173,7 @@ async fn without_a_majority_commands_report_that_nothing_changed() {
     let mut nodes = super::cluster(3, adjust).await;
     let mut client = super::connect(&nodes[0]).await;
     assert_eq!(client.call("SET a 1").await, "OK");
-    crate::support::embedded::stop(nodes.split_off(1)).await;
-    let down =
-        || quorate::kv::admin::NodeView::status(&nodes[0]).members.iter().filter(|node| node.state == "down").count();
-    crate::support::wait::until("two members are down", async || down() == 2).await;
+    lose_majority(&mut nodes).await;
     let commands = ["GET a", "INCR a", "MSET a 2 b 2", "DEL a b", "DBSIZE", "FLUSHDB", "WATCH a"];
     client.expect(&commands.map(|command| (command, "-TRYAGAIN"))).await;
     client.expect(&[("MULTI", "OK"), ("INCR a", "QUEUED"), ("EXEC", "-EXECABORT")]).await;
@@ -180,11 +185,39 @@ async fn without_a_majority_the_connection_closes_after_the_earlier_replies() {
     let _cpu = cpu::shared().await;
     let mut nodes = super::cluster(3, |options| options.redis.timeout = std::time::Duration::from_millis(200)).await;
     assert_eq!(super::connect(&nodes[0]).await.call("SET a 1").await, "OK");
-    crate::support::embedded::stop(nodes.split_off(1)).await;
+    lose_majority(&mut nodes).await;
     for command in ["GET a", "INCR a", "MSET a 2 b 2", "BLPOP l 0.01", "DBSIZE", "WATCH a"] {
         let mut client = super::connect(&nodes[0]).await;
         assert_eq!(client.call(&format!("ECHO before\r\n{command}\r\nECHO after")).await, "before");
         assert_eq!(client.reply().await.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof, "{command}");
     }
+    crate::support::embedded::stop(nodes).await;
+}
+
+/// After a closed connection, redis-py would resend the whole pipeline, and count twice.
+#[tokio::test]
+async fn without_a_majority_a_pipeline_that_has_written_gets_errors() {
+    let _cpu = cpu::shared().await;
+    let mut nodes = super::cluster(3, |options| options.redis.timeout = std::time::Duration::from_millis(200)).await;
+    super::configure(&nodes, "redis0", serde_json::json!({"mode": "linearizable"})).await;
+    super::configure(&nodes, "redis1", serde_json::json!({"mode": "counter", "r": "one", "w": "one"})).await;
+    lose_majority(&mut nodes).await;
+
+    let mut client = super::connect(&nodes[0]).await;
+    let not_applied = "-ERR this command was not applied";
+    let failing = [("SELECT 0", "OK"), ("INCR a", not_applied), ("SELECT 1", "OK"), ("INCR count", not_applied)];
+    let block = [("MULTI", "OK"), ("INCR count", not_applied), ("EXEC", "-EXECABORT")];
+    client.expect(&[&[("SELECT 1", "OK"), ("INCR count", "1")], &failing[..], &block].concat()).await;
+
+    // A pipeline can also arrive in pieces.
+    let mut client = super::connect(&nodes[0]).await;
+    client.expect(&[("SELECT 1", "OK"), ("INCR count", "2")]).await;
+    client.expect(&failing).await;
+
+    // The connection stays usable, and a command that is alone is safe to resend again.
+    for step in [("GET count", "2"), ("SELECT 0", "OK")] {
+        client.expect(&[step]).await;
+    }
+    assert!(client.try_call("INCR a").await.is_err());
     crate::support::embedded::stop(nodes).await;
 }

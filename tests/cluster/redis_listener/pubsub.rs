@@ -114,3 +114,20 @@ async fn patterns_that_need_a_slow_search_are_limited() {
     }
     stop(nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn list_of_channels_is_complete_or_refused() {
+    let (_cpu, nodes) = (cpu::shared().await, cluster(2, |_| {}).await);
+    let mut subscriber = connect(&nodes[0]).await;
+    for number in 0..4200 {
+        assert!(subscriber.call(&format!("SUBSCRIBE {number:01000}")).await.starts_with("[subscribe"));
+    }
+
+    for node in &nodes {
+        let mut client = connect(node).await;
+        let all = client.call("PUBSUB CHANNELS").await;
+        assert!(all.starts_with("-ERR a node has over 4 MiB"), "{all:.50}");
+        assert_eq!(client.call("PUBSUB CHANNELS *4199").await, format!("[{:01000}]", 4199));
+    }
+    stop(nodes).await;
+}

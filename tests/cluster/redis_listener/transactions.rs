@@ -123,6 +123,34 @@ async fn transaction_that_cannot_keep_its_promise_runs_nothing() {
     stop(nodes).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_detects_a_key_that_one_step_has_created_and_deleted() {
+    let _cpu = cpu::shared().await;
+    let nodes = cluster(3, |_| {}).await;
+    let (mut watcher, mut other) = (connect(&nodes[0]).await, connect(&nodes[1]).await);
+    let cases = [
+        ("MULTI;SET @ 1;DEL @;EXEC", "nil"),
+        ("MULTI;RPUSH @ a;LPOP @;EXEC", "nil"),
+        ("MULTI;SET @ 1;RENAME @ moved;EXEC", "nil"),
+        ("EVAL \"redis.call('SADD', '@', 1) redis.call('SREM', '@', 1)\" 0", "nil"),
+        ("MULTI;DEL @;LPOP @;SREM @ a;SUNIONSTORE @ none;EXEC", "[OK]"),
+    ];
+    for (number, (commands, expected)) in cases.into_iter().enumerate() {
+        // With another key, `EXEC` is a transaction.
+        for target in ["@", "other"] {
+            let key = format!("k{number}{}", target.len());
+            watcher.expect(&[(&format!("WATCH {key}"), "OK")]).await;
+            for command in commands.replace('@', &key).split(';') {
+                assert!(!other.call(command).await.starts_with('-'), "{command}");
+            }
+
+            watcher.expect(&[MULTI, (&format!("SET {} 1", target.replace('@', &key)), "QUEUED")]).await;
+            assert_eq!(watcher.call("EXEC").await, expected, "{commands}, then SET {target}");
+        }
+    }
+    stop(nodes).await;
+}
+
 /// Sends a transaction that writes 17 values of almost 1 MiB, and returns the reply of `EXEC`.
 async fn exec_oversized(client: &mut Connection) -> String {
     client.expect(&[MULTI]).await;

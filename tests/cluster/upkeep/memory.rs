@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate::kv::admin::DiskFault;
 use quorate::kv::{ErrorCode, Kv, WriteOptions};
 use quorate::protocol::quorum::Level;
+use serde_json::json;
 use socket2::{Domain, Socket, Type};
 
 use super::{cluster, id, until};
@@ -286,7 +287,7 @@ async fn peak_of_range_delete(mode: &str) -> u64 {
 
 #[tokio::test]
 async fn range_delete_of_large_values_fits_in_memory() {
-    assert!(peak_of_range_delete("mode=siblings").await < 180);
+    assert!(peak_of_range_delete("mode=siblings").await < 128);
 }
 
 /// Each promise stores the value again, which fills the write buffers as the puts did.
@@ -319,4 +320,46 @@ async fn batches_of_large_patches_fit_in_memory() {
     println!("patches: {peak} MiB");
     assert!(peak < 300, "{peak} MiB");
     assert!(statuses.contains(&200) && statuses.iter().all(|status| [200, 503].contains(status)), "{statuses:?}");
+}
+
+/// Returns the peak memory of a node to which 60 clients at once each `add` 10,000 short members to a set.
+async fn peak_of_adds(add: impl AsyncFn(&Server, &str, usize, &[String])) -> u64 {
+    let (_cpu, root) = (cpu::exclusive().await, tempfile::tempdir().unwrap());
+    let (mut servers, redis) = (small_nodes(1, root.path()), free_addresses(1).remove(0));
+    servers[0].set("node.redis_listen", &redis);
+    servers[0].set("node.redis.databases", "0=cities");
+    start_all(&mut servers).await;
+    configure(&servers[0], &["mode=set"]);
+
+    let members = Vec::from_iter((0..10_000).map(|member| format!("{member:x}")));
+    futures_util::future::join_all((0..60).map(|key| add(&servers[0], &redis, key, &members))).await;
+    let peak = peak_mib(&servers[0]);
+    println!("adds: {peak} MiB");
+    peak
+}
+
+#[tokio::test]
+async fn patches_of_many_short_members_fit_in_memory() {
+    let patch = async |server: &Server, _: &str, key: usize, members: &[String]| {
+        let (http, url) = (reqwest::Client::new(), format!("http://{}/v1", server.client_address()));
+        let request = if key.is_multiple_of(2) {
+            http.patch(format!("{url}/kv/cities/{key}?timeout=30s")).body(json!({"add": members}).to_string())
+        } else {
+            let batch = json!({"ops": [{"op": "patch", "bucket": "cities", "key": key.to_string(), "add": members}]});
+            http.post(format!("{url}/batch?timeout=30s")).body(batch.to_string())
+        };
+        let response = request.send().await.unwrap();
+        assert_eq!(response.status(), 200);
+        assert!(response.text().await.unwrap().len() > 50_000, "the response has the set");
+    };
+    assert!(peak_of_adds(patch).await < 128);
+}
+
+#[tokio::test]
+async fn redis_commands_with_many_short_members_fit_in_memory() {
+    let sadd = async |_: &Server, redis: &str, key: usize, members: &[String]| {
+        let command = format!("SADD {key} {}", members.join(" "));
+        assert_eq!(Connection::open(redis).await.unwrap().call(&command).await, "10000");
+    };
+    assert!(peak_of_adds(sadd).await < 128);
 }

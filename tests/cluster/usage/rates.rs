@@ -54,9 +54,16 @@ async fn command_that_waits_in_vain_ends_its_pipeline() {
     cluster.create("", "slow", json!({"mode": "lww", "max_rate": 1})).await;
     let mut redis = cluster.connect(0, "").await;
     assert_eq!(redis.call(&format!("{}ECHO after", "SET k v\r\n".repeat(20))).await, "OK");
-    while let Ok(reply) = redis.reply().await {
-        assert_eq!(reply, "OK");
+
+    // After a closed connection, a client would send the writes that have run again.
+    let mut has_failed = false;
+    for _ in 1..20 {
+        let reply = redis.reply().await.unwrap();
+        has_failed |= reply != "OK";
+        assert!(!has_failed || reply.starts_with("-ERR this command was not applied"), "{reply}");
     }
+    assert!(has_failed);
+    assert_eq!(redis.reply().await.unwrap(), "after");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -76,7 +76,7 @@ fn commands_fail_during_a_pause_if_the_timeout_is_short() {
     let mut options = RedisOptions::default();
     options.timeout = SECOND;
     let violation = run_with(options.clone(), 0, None, increments).unwrap_err();
-    assert!(violation.contains("connections were closed"), "{violation}");
+    assert!(violation.contains("-UNKNOWN") && !violation.contains("-TRYAGAIN"), "{violation}");
     options.error_replies = true;
     let violation = run_with(options, 0, None, increments).unwrap_err();
     assert!(violation.contains("-TRYAGAIN") || violation.contains("-UNKNOWN"), "{violation}");

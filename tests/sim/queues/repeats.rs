@@ -27,7 +27,12 @@ enum Lost {
 type Step<'a> = (&'a str, &'a str);
 
 /// Runs three commands on each of many keys through node 0. During the second, each other node in turn is killed.
-fn check(settings: &Value, lost: Lost, [before, during, after]: [Step<'_>; 3]) {
+fn check(settings: &Value, lost: Lost, steps: [Step<'_>; 3]) {
+    assert_eq!(count_unknown(settings, lost, steps), 0, "{settings}, {lost:?}");
+}
+
+/// Like [`check`], but a command may also get `UNKNOWN`. Returns how many did.
+fn count_unknown(settings: &Value, lost: Lost, [before, during, after]: [Step<'_>; 3]) -> usize {
     sim(0, |time| async move {
         let cluster = Cluster::bootstrapped(time, Setup::new(0, NODES)).await;
         let node = cluster.node(0).unwrap();
@@ -37,6 +42,7 @@ fn check(settings: &Value, lost: Lost, [before, during, after]: [Step<'_>; 3]) {
         let port = redis_port(&node, &RedisOptions::default());
 
         let mut interrupted = 0;
+        let unknown = &Cell::new(0);
         for victim in 1..NODES {
             time.sleep(10 * SECOND).await;
             let answered = Cell::new(0);
@@ -46,7 +52,10 @@ fn check(settings: &Value, lost: Lost, [before, during, after]: [Step<'_>; 3]) {
                     let (command, expected) = (command.replace('@', &format!("k{victim}.{key}")), expected.to_owned());
                     Box::pin(async move {
                         let reply = crate::redis::Connection(BufReader::new(port.connect())).try_call(&command).await;
-                        assert_eq!(reply.ok(), Some(expected), "{settings}, {lost:?}: {command}");
+                        match reply.ok() {
+                            Some(error) if error.starts_with("-UNKNOWN ") => unknown.set(unknown.get() + 1),
+                            reply => assert_eq!(reply, Some(expected), "{settings}, {lost:?}: {command}"),
+                        }
                         answered.set(answered.get() + 1);
                     })
                 }))
@@ -71,7 +80,8 @@ fn check(settings: &Value, lost: Lost, [before, during, after]: [Step<'_>; 3]) {
         }
         assert!(interrupted > 0, "{settings}, {lost:?}: no write waited for a victim");
         cluster.end();
-    });
+        unknown.get()
+    })
 }
 
 #[test]
@@ -100,4 +110,11 @@ fn cache_applies_a_lost_request_and_recognises_a_set() {
     let cache = json!({"role": "cache"});
     check(&cache, Lost::Request, [("INCR @", "1"), ("INCR @", "2"), ("INCRBY @ 0", "2")]);
     check(&cache, Lost::Reply, [("SET @ a", "OK"), ("SET @ b", "OK"), ("GETSET @ c", "b")]);
+}
+
+/// Clients resend a command whose connection is closed, so the increment would count twice.
+#[test]
+fn write_whose_reply_a_cache_has_lost_gets_an_error() {
+    let steps = [("INCR @", "1"), ("INCR @", "2"), ("INCRBY @ 0", "2")];
+    assert!(count_unknown(&json!({"role": "cache"}), Lost::Reply, steps) > 0);
 }

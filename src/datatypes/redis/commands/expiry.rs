@@ -1,12 +1,18 @@
 //! Commands for a key's expiry.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::args::{Keyword, integer};
 use crate::datatypes::redis::error::{CommandError, Outcome, excerpt};
 use crate::datatypes::redis::reply::Reply;
 use crate::datatypes::redis::slot::Slot;
+use crate::protocol::causality::mergeable::LONG_AGO;
 use crate::protocol::types::Wall;
+
+/// The longest time to live of any value. HTTP and `quorate import` would refuse to write a later expiry back.
+const LONGEST_TTL: Duration = Duration::from_secs(3650 * 86_400);
 
 /// The meaning of a number that gives an expiry.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,8 +40,13 @@ impl TimeFormat {
     /// Parses the expiry option of a string command, which must be positive.
     pub(super) fn parse_positive(self, arg: &[u8], now: Wall, command: &'static str) -> Outcome<Wall> {
         let at = Some(integer(arg)?).filter(|number| *number > 0).and_then(|number| self.to_unix_ms(number, now));
-        at.map(|at| Wall(at.unsigned_abs())).ok_or(CommandError::InvalidExpiry(command))
+        check_range(Wall(at.ok_or(CommandError::InvalidExpiry(command))?.unsigned_abs()), now)
     }
+}
+
+/// Refuses an expiry that is too far ahead. If the time is unknown, the caller discards any change that has an expiry.
+fn check_range(at: Wall, now: Wall) -> Outcome<Wall> {
+    if at > now + LONGEST_TTL && now != LONG_AGO { Err(CommandError::ExpiryTooLate) } else { Ok(at) }
 }
 
 pub(super) fn expire(slot: &mut Slot<'_>, args: &[Bytes]) -> Outcome {
@@ -75,7 +86,7 @@ fn set_expiry(slot: &mut Slot<'_>, args: &[Bytes], format: TimeFormat, command: 
         return Err(CommandError::Invalid("GT and LT options at the same time are not compatible"));
     }
     let at = format.to_unix_ms(integer(&args[0])?, slot.now).ok_or(CommandError::InvalidExpiry(command))?;
-    let at = Wall(at.try_into().unwrap_or(0));
+    let at = check_range(Wall(at.try_into().unwrap_or(0)), slot.now)?;
     let is_excluded = match slot.expires_at() {
         Some(current) => nx || (gt && at <= current) || (lt && at >= current),
         None => xx || gt,

@@ -251,7 +251,7 @@ const fn script(name: &'static str, access: Access) -> Command {
     Command::new(name, -3, access, Scope::Script).differs("See [scripts](#scripts)")
 }
 
-const PER_KEY: &str = "[Not atomic](../guides/redis.md#transactions) beyond the limits of a transaction";
+const PER_KEY: &str = "Has the [limits of a transaction](../guides/redis.md#transactions). Not atomic in a bucket without atomic operations";
 const WATCHED_KEY: &str = "The keys must be in one database. A cache compares contents, and can miss a change";
 const DECIMAL_SUM: &str = "Adds in decimal with 17 places, so the last digits can differ";
 const WHOLE_STRING: &str = "Writes the whole string, which must fit `max_value`";

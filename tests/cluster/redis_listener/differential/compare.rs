@@ -4,7 +4,6 @@
 //! `long double`. Each has its own comparison, after which both servers have the same state again.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::time::UNIX_EPOCH;
 
 use super::generate::{Generator, MULTI_KEY, OTHER_KEYS, is_one_of, later_seconds, sets_relative_expiry};
 use super::wire::{Connection, Frame, Text};
@@ -202,9 +201,9 @@ fn exact_command(generator: &mut Generator, key: &str) -> Vec<Text> {
     loop {
         let args = generator.command(key);
         let is_inexact = [RANDOM, SCANS, INEXACT].iter().any(|names| is_one_of(&args, names));
-        let may_be_capped = is_one_of(&args, EXPIRING) && args.iter().any(|arg| arg.number() > Some(later_seconds()));
+        let may_be_refused = is_one_of(&args, EXPIRING) && args.iter().any(|arg| arg.number() > Some(later_seconds()));
         if !(is_inexact
-            || may_be_capped
+            || may_be_refused
             || sets_relative_expiry(&args)
             || (is_one_of(&args, MULTI_KEY) && args.len() > 2))
         {
@@ -265,6 +264,7 @@ impl Pair {
             _ if args[0].is("TTL") => self.close_in_time(args, 1000),
             _ if args[0].is("PTTL") => self.close_in_time(args, 1),
             _ if is_one_of(args, INEXACT) => self.add_float(args),
+            _ if is_one_of(args, EXPIRING) => self.set_expiry(args),
             _ => self.same(args),
         };
         if !reply.is_error() {
@@ -275,14 +275,28 @@ impl Pair {
         }
     }
 
-    /// Compares the expiries, then replaces one that depends on a clock or that Quorate has capped.
+    /// Like [`Pair::same`], but an expiry that only Quorate refuses is not sent to Redis.
+    fn set_expiry(&mut self, args: &[Text]) -> Frame {
+        self.record(args);
+        let ours = self.quorate.call(args);
+        if format!("{ours:?}").contains("at most 3650 days") {
+            let longest = quorate::kv::LONGEST_TTL.as_secs() as i64;
+            self.check(args.iter().any(|arg| arg.number() > Some(longest)), &ours, &ours);
+            return ours;
+        }
+
+        let theirs = self.redis.call(args);
+        self.check(ours == theirs, &ours, &theirs);
+        ours
+    }
+
+    /// Compares the expiries, then replaces one that depends on a clock.
     fn align_expiry(&mut self, key: &Text, is_relative: bool) {
         let (ours, theirs) = self.both(&on_key("PEXPIRETIME", key, &[]));
         let [our_time, their_time] = [&ours, &theirs].map(|reply| reply.number::<i64>().unwrap());
-        let latest = (UNIX_EPOCH.elapsed().unwrap() + quorate::kv::LONGEST_TTL).as_millis() as i64;
-        let is_inexact = their_time > latest || (is_relative && their_time > 0);
+        let is_inexact = is_relative && their_time > 0;
         let tolerance = if is_inexact { CLOCK_TOLERANCE_MS } else { 0 };
-        self.check((our_time - their_time.min(latest)).abs() <= tolerance, &ours, &theirs);
+        self.check((our_time - their_time).abs() <= tolerance, &ours, &theirs);
         if is_inexact {
             self.same(&on_key("EXPIREAT", key, &words(&later_seconds().to_string())));
         }
