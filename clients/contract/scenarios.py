@@ -193,6 +193,37 @@ def the_ttl_of_a_bucket_or_handle_starts_again(case: Case, op: str, siblings: in
     equal([lifetime(after), after.get("meta")], [3, {"by": "ada é"}])
 
 
+def an_update_keeps_an_expiry_after_that_of_the_bucket(case: Case, op: str) -> None:
+    for ttl in ("never", 5 * HOUR):
+        case = replace(case, key=f"{case.key}-")
+        # The CLI resolves only a key with siblings.
+        for _ in range(2 if case.client == "cli" else 1):
+            case.seed("a", ttl=ttl)
+        before = case.siblings()[0]
+        getattr(case.near, op)("b")
+        equal([sibling.get("expires_at") for sibling in case.siblings()], [before.get("expires_at")])
+
+
+for register in [
+    scenario("expiry", bucket={"ttl": "3h"}, basic=True, op="update"),
+    scenario("expiry", LIBRARIES, bucket={"ttl": "3h", "sloppy": True}, op="update"),
+    scenario("expiry", LIBRARIES, bucket={"ttl": "3h", "mode": "lww"}, op="update"),
+    *(
+        scenario("expiry", LIBRARIES, bucket=LINEARIZABLE | {"ttl": "3h"}, op=op)
+        for op in ("update", "update_atomically", "transaction")
+    ),
+]:
+    register(an_update_keeps_an_expiry_after_that_of_the_bucket)
+
+
+@scenario("expiry", LIBRARIES, bucket={"role": "cache", "ttl": "3h"}, ttl=HOUR, hours=3)
+@scenario("expiry", LIBRARIES, bucket={"role": "cache", "ttl": "3h"}, ttl=5 * HOUR, hours=5)
+def an_update_in_a_cache_keeps_the_later_expiry(case: Case, ttl: int, hours: int) -> None:
+    case.near.put("a", ttl=ttl)
+    case.near.update("b")
+    equal(lifetime(case.siblings("one")[0]), hours)
+
+
 @scenario("expiry", WITH_CALL_OPTIONS, op="update")
 @scenario("expiry", WITH_CALL_OPTIONS, bucket=LINEARIZABLE, op="transaction")
 def a_call_can_set_expiry_and_metadata(case: Case, op: str) -> None:
@@ -209,25 +240,29 @@ def a_new_value_keeps_nothing(case: Case, op: str) -> None:
     equal([attributes(sibling)[:2] for sibling in case.siblings()], [[None, {}]])
 
 
-@scenario("expiry", LIBRARIES)
-def a_value_that_expires_during_an_update_stays_expired(case: Case) -> None:
+@scenario("expiry", LIBRARIES, store=None)
+@scenario("expiry", LIBRARIES, bucket={"role": "cache", "ttl": "1m", "backing": "store"}, store="store")
+def a_value_that_expires_during_an_update_stays_expired(case: Case, store: str | None) -> None:
     # On a busy machine, a short life may end before the read.
     for ttl in (3, 10):
         case = replace(case, key=f"{case.key}-")
-        case.seed("a", ttl=ttl)
-        with case.before_first_put(lambda case=case: until(lambda: not case.values())) as delayed:  # type: ignore[misc]
+        stored = replace(case, bucket=store or case.bucket)
+        stored.seed("a", ttl=ttl)
+        with case.before_first_put(lambda stored=stored: until(lambda: not stored.values())) as delayed:  # type: ignore[misc]
             if delayed.update("b") == ["a", "b"]:
                 break
-    equal(case.values(), [])
+    equal(stored.values(), [])
 
 
-@scenario("expiry", LIBRARIES)
-@scenario("expiry", LIBRARIES, bucket={"mode": "lww"})
-def an_update_keeps_the_expiry_of_a_touch_after_its_read(case: Case) -> None:
+@scenario("expiry", LIBRARIES, ttl=HOUR)
+@scenario("expiry", LIBRARIES, ttl="never")
+@scenario("expiry", LIBRARIES, bucket={"ttl": "3h"}, ttl=HOUR)
+@scenario("expiry", LIBRARIES, bucket={"mode": "lww"}, ttl=HOUR)
+def an_update_keeps_the_expiry_of_a_touch_after_its_read(case: Case, ttl: Any) -> None:
     def touch() -> None:
         case.request("PATCH", touch="true", ttl=5 * HOUR)
 
-    case.seed("a", ttl=HOUR)
+    case.seed("a", ttl=ttl)
     with case.before_first_put(touch) as delayed:
         delayed.update("b")
     equal([case.values(), lifetime(case.siblings()[0])], [[["a", "b"]], 5])

@@ -25,6 +25,8 @@ use crate::protocol::types::{ActorId, Bucket, Digest, ObjectId, Stamp, Wall};
 
 /// The context of a key without a value.
 const ABSENT: &str = "absent";
+/// The start of a context that also names the version at which the key had no value.
+const ABSENT_AT: &str = "absent-";
 /// The context of a read below a majority, which no write accepts.
 const UNCONFIRMED: &str = "unconfirmed";
 /// The session floor of every response. A read that carries it is linearizable at any level.
@@ -184,12 +186,13 @@ pub(super) fn context_of(applied: &Applied) -> ContextToken {
 
 impl WriteRequest {
     /// Validates the request and converts it to an operation under the bucket's rules.
-    pub(crate) fn to_operation(&self, rules: &BucketRules) -> Result<Operation, Error> {
+    pub(crate) fn to_operation(&self, rules: &BucketRules, now: Wall) -> Result<Operation, Error> {
         let Self { id, value, options, expires_at, patch, .. } = self;
         // A patch is validated like a put, so that it may have a TTL.
         let placeholder = patch.as_ref().map(|_| Value::default());
         check_write(value.as_ref().or(placeholder.as_ref()), options, rules.max_value)?;
-        let condition = self.effective_condition()?;
+        let absent_at = self.absent_at();
+        let condition = absent_at.map_or_else(|| self.effective_condition(), |at| Ok(Some(Condition::Version(at))))?;
         if condition.is_none() && patch.is_none() && rules.blind_writes == BlindWrites::Reject {
             let detail = "this bucket rejects unconditional writes; send If-Match or If-None-Match";
             return Err(Error::refused(ErrorCode::ContextRequired, detail));
@@ -201,6 +204,7 @@ impl WriteRequest {
             (None, Lifetime::UNSPECIFIED) if patch.is_some() && !self.is_touch() => Expiry::Keep,
             (None, ttl) => ttl.within(rules.ttl).map_or(Expiry::Never, Expiry::After),
         };
+        let expiry = self.inherited_expiry(rules.ttl, now).unwrap_or(expiry);
         let action = match (patch, value.clone()) {
             (Some(Patch::Increment(amount)), _) => Action::Increment(*amount, expiry),
             (Some(Patch::Touch), _) => Action::Touch(expiry),
@@ -214,12 +218,19 @@ impl WriteRequest {
         Ok(Operation {
             action,
             condition,
+            expects_absence: absent_at.is_some(),
             idempotency,
             write_id: None,
             first_attempt: None,
             max_value: rules.max_value,
             default_ttl: if self.keep_ttl { options.ttl.within(rules.ttl) } else { rules.ttl },
         })
+    }
+
+    /// Returns the version in the context of a load, unless a condition takes precedence.
+    fn absent_at(&self) -> Option<Version> {
+        let context = self.options.context.as_ref().filter(|_| self.condition.is_none())?;
+        context.0.strip_prefix(ABSENT_AT)?.parse().ok()
     }
 
     /// Returns the request's condition if that names one state, and otherwise the one that its context stands for.
@@ -307,6 +318,14 @@ impl Applied {
     pub(crate) fn is_recorded_rejection(&self) -> bool {
         use Rejection::{ConditionFailed, NotAnInteger, Overflow, ValueTooLarge};
         matches!(self.output, Err(ConditionFailed | NotAnInteger | Overflow | ValueTooLarge))
+    }
+
+    /// Builds the response to the read before a load. Its context fails even if the key gets a value and loses it again,
+    /// because the loaded value may be older than that delete.
+    pub(crate) fn into_load_answer(self, counted: Counted, explain: Option<Explain>) -> ReadAnswer {
+        let context =
+            if self.exists { context_of(&self) } else { ContextToken(format!("{ABSENT_AT}{}", self.version)) };
+        ReadAnswer { context, ..self.into_read_answer(counted, explain) }
     }
 
     /// Builds the response to a read.

@@ -48,8 +48,6 @@ pub struct BucketDefaults {
     pub(crate) replaces_only_seen: bool,
     /// Whether a write that needs a context may ask to overwrite instead.
     pub(crate) accepts_overwrite: bool,
-    /// Whether a write without a TTL gets the bucket's own.
-    pub(crate) has_ttl: bool,
     /// Longest time for which a cache records the absence of a key.
     pub(crate) negative_ttl: Duration,
     /// Maximum size of a value in bytes.
@@ -68,7 +66,6 @@ impl Default for BucketDefaults {
             is_store: false,
             replaces_only_seen: true,
             accepts_overwrite: false,
-            has_ttl: false,
             negative_ttl: Duration::ZERO,
             max_value: BucketRules::BUILT_IN.max_value,
         }
@@ -91,7 +88,6 @@ impl BucketDefaults {
         let is_store = kind.is_some() && !is_cache;
         let replaces_only_seen =
             !is_cache && !matches!(kind, Some(BucketKind::LastWriteWins | BucketKind::Linearizable));
-        let has_ttl = is_cache || rules.ttl.is_some();
         let BucketRules { w, sloppy, .. } = *rules;
         let accepts_overwrite = kind == Some(BucketKind::Siblings) && rules.blind_writes == BlindWrites::Sibling;
         Self {
@@ -103,7 +99,6 @@ impl BucketDefaults {
             is_store,
             replaces_only_seen,
             accepts_overwrite,
-            has_ttl,
             max_value: rules.max_value,
             ..Self::default()
         }

@@ -3,8 +3,16 @@
 use std::time::Duration;
 
 use super::{Error, ErrorCode, ErrorReason, Lifetime, Patch, WriteRequest};
+use crate::datatypes::atomic::Expiry;
 use crate::protocol::causality::{ExpiryChange, Fingerprint, RequestId};
-use crate::protocol::types::ObjectId;
+use crate::protocol::types::{ObjectId, Wall};
+
+/// A write's own expiry, as a TTL or a fixed time, and its effect on the one that the key has.
+pub(crate) struct StoredExpiry {
+    pub(crate) change: ExpiryChange,
+    pub(crate) ttl: Option<Duration>,
+    pub(crate) at: Option<Wall>,
+}
 
 impl WriteRequest {
     /// Creates a request that gives the key's value the TTL in its options, its fixed expiry, or else the bucket's TTL. It
@@ -34,14 +42,39 @@ impl WriteRequest {
         }
     }
 
+    /// Returns the expiry of an update that sets none: the later of the one that its client read and the bucket's TTL.
+    pub(crate) fn inherited_expiry(&self, bucket_ttl: Option<Duration>, now: Wall) -> Option<Expiry> {
+        if !self.inherits_expiry || self.options.ttl != Lifetime::UNSPECIFIED {
+            return None;
+        }
+        Some(match (self.expires_at, bucket_ttl) {
+            (None, _) => Expiry::Never,
+            (Some(at), Some(ttl)) if at <= now + ttl && !self.keep_ttl => Expiry::After(ttl),
+            (Some(at), _) => Expiry::At(at),
+        })
+    }
+
+    /// Returns how a write to a default or `lww` bucket gets its expiry.
+    pub(crate) fn expiry_in_store(&self, bucket_ttl: Option<Duration>, now: Wall) -> StoredExpiry {
+        let (change, ttl, at) = match self.inherited_expiry(bucket_ttl, now) {
+            Some(Expiry::After(ttl)) => (ExpiryChange::Extend, Some(ttl), None),
+            Some(_) => (ExpiryChange::Inherit, None, self.expires_at),
+            None if self.is_delete() || self.expires_at.is_some() => (self.expiry_change(), None, self.expires_at),
+            None => (self.expiry_change(), self.options.ttl.within(bucket_ttl), None),
+        };
+        StoredExpiry { change, ttl, at }
+    }
+
     /// Rejects the options that contradict a touch or `keep_ttl`.
     pub(super) fn check_expiry_change(&self) -> Result<(), Error> {
         let detail = if self.keep_ttl && self.is_touch() {
             "touch changes the expiry, and keep_ttl keeps it; send only one of them"
         } else if self.keep_ttl && self.is_delete() {
             "a delete has no expiry; omit keep_ttl"
-        } else if self.keep_ttl && self.expires_at.is_some() {
+        } else if self.keep_ttl && self.expires_at.is_some() && !self.inherits_expiry {
             "expires_at conflicts with keep_ttl; give a new key its expiry with ttl"
+        } else if self.inherits_expiry && self.options.context.is_none() && self.condition.is_none() {
+            "an update inherits the expiry of what it has read; send the context or ETag of that read"
         } else if self.is_touch() && self.options.return_body {
             "a touch returns no value; omit return"
         } else if self.is_touch() && self.options.context.is_some() {

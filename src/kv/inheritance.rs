@@ -1,12 +1,13 @@
 //! Passes the expiry, metadata and content type of the siblings to the value that replaces them.
 //!
-//! The expiry is sent as a fixed time. Repeated updates therefore do not extend it, and a value that expires between the
-//! read and the write stays expired. The Python and TypeScript clients follow the same rules.
+//! A client only reports the expiry that it has read, and the node decides the new one (`WriteRequest::inherited_expiry`).
+//! The Python and TypeScript clients follow the same rules.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{BucketDefaults, Lifetime, SiblingView, Value, WriteRequest};
+use super::transaction::KeyOperation;
+use super::{Lifetime, SiblingView, Value, WriteRequest};
 use crate::protocol::types::Wall;
 
 /// The attributes that pass from the siblings of a read to the value that replaces them.
@@ -15,30 +16,19 @@ pub(crate) struct Inheritance {
     content_type: Option<String>,
     meta: BTreeMap<String, String>,
     expires_at: Option<Wall>,
-    /// Whether the value is from a cache, which does not show the expiry in its backing bucket.
-    is_cached: bool,
+    /// Whether the read found a value. Only then does a missing expiry mean `never`.
+    has_value: bool,
 }
 
 impl Inheritance {
-    /// Takes the description of the newest value and the latest expiry, so that merging loses no data early. A bucket's own
-    /// `ttl` starts again instead.
-    pub(crate) fn of(siblings: &[SiblingView], defaults: BucketDefaults) -> Self {
+    /// Takes the description of the newest value and the latest expiry, so that merging loses no data early.
+    pub(crate) fn of(siblings: &[SiblingView]) -> Self {
         let Some(newest) = siblings.iter().find_map(|sibling| sibling.value.as_ref()) else { return Self::default() };
 
         let live = siblings.iter().filter(|sibling| sibling.value.is_some());
         let expiries: Option<Vec<Wall>> = live.map(|sibling| sibling.expires_at).collect();
-        let expires_at = if defaults.has_ttl { None } else { expiries.into_iter().flatten().max() };
-        Self {
-            content_type: newest.content_type.clone(),
-            meta: newest.meta.clone(),
-            expires_at,
-            is_cached: !defaults.is_store,
-        }
-    }
-
-    /// Returns the expiry of a write with this `ttl`, unless that sets its own.
-    pub(crate) fn expiry(&self, ttl: Lifetime) -> Option<Wall> {
-        if ttl == Lifetime::UNSPECIFIED { self.expires_at } else { None }
+        let expires_at = expiries.into_iter().flatten().max();
+        Self { content_type: newest.content_type.clone(), meta: newest.meta.clone(), expires_at, has_value: true }
     }
 
     /// Completes a value that a codec has encoded. The codec's content type applies only if there is none to keep.
@@ -53,10 +43,25 @@ impl Inheritance {
         Value { bytes: value.bytes, content_type, meta }
     }
 
-    /// Gives a put the expiry.
+    /// Marks a put as an update, unless it sets its own expiry.
     pub(crate) fn apply_expiry(&self, request: WriteRequest) -> WriteRequest {
-        let expires_at = self.expiry(request.options.ttl);
-        WriteRequest { expires_at, inherits_expiry: expires_at.is_some() || self.is_cached, ..request }
+        if !self.applies_with(request.options.ttl) {
+            return request;
+        }
+        WriteRequest { expires_at: self.expires_at, inherits_expiry: true, ..request }
+    }
+
+    /// Like [`Self::apply_expiry`], for a put in a transaction.
+    pub(crate) fn operation(&self, value: Value, ttl: Lifetime) -> KeyOperation {
+        if self.applies_with(ttl) {
+            KeyOperation::Update(value, self.expires_at)
+        } else {
+            KeyOperation::Put(value, ttl)
+        }
+    }
+
+    fn applies_with(&self, ttl: Lifetime) -> bool {
+        self.has_value && ttl == Lifetime::UNSPECIFIED
     }
 }
 

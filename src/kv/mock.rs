@@ -19,7 +19,7 @@ use crate::kv::admin::{
     DrainAdmin, FaultAdmin, HintAdmin, LayoutAdmin, NodeView, OwnerView, Owners, PartitionView, RepairAdmin, RingView,
     SnapshotAdmin, Status, TombstoneAdmin, WorkerAdmin,
 };
-use crate::kv::expiry::mark_request;
+use crate::kv::expiry::{StoredExpiry, mark_request};
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::kv::{
     BucketDefaults, BucketHandle, ChangeOptions, ChangePage, ContextToken, Counted, Error, ErrorCode, FloorToken,
@@ -283,8 +283,9 @@ impl MockKv {
     }
 
     fn write_object(&self, state: &mut State, request: WriteRequest) -> Result<WriteAnswer, Error> {
-        let expiry = request.expiry_change();
-        request.check_touch_has_expiry(state.buckets.ttl(&state.buckets.stored_id(&request.id).bucket))?;
+        let default_ttl = state.buckets.ttl(&state.buckets.stored_id(&request.id).bucket);
+        request.check_touch_has_expiry(default_ttl)?;
+        let StoredExpiry { change: expiry, ttl, at } = request.expiry_in_store(default_ttl, state.wall);
         let value = if request.is_touch() { Some(super::Value::default()) } else { request.value };
         let WriteRequest { id, ref options, expires_at, overwrites, .. } = request;
         let id = &state.buckets.stored_id(&id);
@@ -317,20 +318,18 @@ impl MockKv {
         state.wall = Wall(state.wall.0 + 1);
         let wall = state.wall;
         let reading = state.clock.next(wall);
-        let default_ttl = if value.is_some() { state.buckets.ttl(&id.bucket) } else { None };
         let mut payload = payload_of(value, wall);
-        payload.expires_at = expires_at.or(options.ttl.within(default_ttl).map(|time| wall + time));
+        payload.expires_at = at.or(ttl.map(|time| wall + time));
         let mut change = Write { payload, supersedes, request };
-        match (expiry, local.longest_lived(wall)) {
-            (ExpiryChange::Touch, None) => return Err(Error::no_value()),
-            (ExpiryChange::Touch, Some(_)) => {
+        match (expiry, local.is_live(wall)) {
+            (ExpiryChange::Touch, false) => return Err(Error::no_value()),
+            (ExpiryChange::Touch, true) => {
                 let touched = touch(&local, &change, ACTOR, reading, wall, &rules);
                 let answer = self.answer(id, &touched.object, touched.dot, false, counted, options, wall);
                 state.objects.insert(id.clone(), touched.object);
                 return Ok(WriteAnswer { expires_at: change.payload.expires_at, ..answer });
             }
-            (ExpiryChange::Keep, Some(current)) => change.payload.expires_at = current.expires_at,
-            _ => {}
+            _ => change.payload.expires_at = expiry.resolve(&local, &change, wall),
         }
         let minted = write(&local, change, ACTOR, reading, Stamp::default(), &rules);
         if minted.object.siblings().len() > self.rules.max_siblings {

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use super::admin::{BucketRules, LARGEST_MERGED_OBJECT, LARGEST_OBJECT};
 use super::context_read::uncached;
-use super::{Condition, Error, ErrorReason, Kv, ReadOptions, Update, Value, WriteAnswer, WriteOptions, check_expiry};
+use super::{
+    Condition, Error, ErrorReason, Kv, Lifetime, ReadOptions, Update, Value, WriteAnswer, WriteOptions, check_expiry,
+};
 use crate::platform::env::BoxFuture;
 use crate::protocol::causality::{BlindWrites, ExpiryChange};
 use crate::protocol::types::retry::AttemptLookup;
@@ -79,7 +81,7 @@ pub struct WriteRequest {
     /// Whether a node must refuse the write unless the bucket is a cache.
     pub(crate) requires_cache: bool,
     pub(crate) lookup: AttemptLookup,
-    /// Whether the put is an update that keeps the expiry which its client read. A node then looks for a newer one.
+    /// Whether the put is an update of a value that expired at `expires_at`, or never, when its client read it.
     pub(crate) inherits_expiry: bool,
     /// Whether a put without a context replaces the current values, as under `blind_writes=overwrite`.
     pub(crate) overwrites: bool,
@@ -230,7 +232,7 @@ impl WriteRequest {
 
     /// Sends the request through the basic methods of a [`Kv`]. An option that they cannot express must be rejected
     /// here, never dropped. The age of a retry and the required role are exceptions, because clients add them by themselves,
-    /// as are the lookup and the mark of an update.
+    /// as is the lookup. An update gets the expiry that it has read.
     pub(super) fn send_by_parts<K: Kv + ?Sized>(self, kv: &K) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         if self.is_atomic() || self.expiry_change() != ExpiryChange::Replace {
             let detail =
@@ -245,18 +247,21 @@ impl WriteRequest {
         let Self {
             id,
             value,
-            options,
+            mut options,
             expires_at,
             condition: _,
             patch: _,
             keep_ttl: _,
             lookup: _,
-            inherits_expiry: _,
+            inherits_expiry,
             overwrites: _,
             retry_age: _,
             ignores_limits: _,
             requires_cache: _,
         } = self;
+        if inherits_expiry && expires_at.is_none() {
+            options.ttl = Lifetime::Forever;
+        }
         match (value, expires_at) {
             (Some(value), None) => kv.put(id, value, options),
             (Some(value), Some(expires_at)) => kv.put_until(id, value, expires_at, options),

@@ -250,16 +250,22 @@ fn touch_lasts_and_never_revives_a_deleted_key() {
     }
 }
 
-/// Starts three nodes, and cuts off the last one after it has stored the first write.
-async fn write_and_cut(time: SimTime, settings: serde_json::Value, first: WriteRequest, ttl: Duration) -> World {
+/// Starts three nodes, and cuts off the key's last owner after it has stored the first write. Returns its first and last owner.
+async fn write_and_cut(
+    time: SimTime,
+    settings: serde_json::Value,
+    first: WriteRequest,
+    ttl: Duration,
+) -> (World, [usize; 2]) {
     let world = World::of(time, Setup { partitions: 8, ..Setup::new(1, 3) }).await;
     world.cluster.disable_rare_paths();
     world.configure("b", settings).await;
     let options = WriteOptions { w: Level::All, ttl: Lifetime::For(ttl), ..WriteOptions::default() };
     submit(&world, 0, first.with_options(options)).await.unwrap();
 
-    world.isolate(&[2]).await;
-    world
+    let owners = world.owners(&id("b", "k"));
+    world.isolate(&owners[2..]).await;
+    (world, [owners[0], owners[2]])
 }
 
 async fn submit(world: &World, machine: usize, request: WriteRequest) -> Result<WriteAnswer, Error> {
@@ -276,16 +282,16 @@ fn replica_that_missed_a_touch_keeps_the_value_that_it_takes_for_expired() {
     for ttl in [300, 1_000, 2_000, 5_000].map(Duration::from_millis) {
         sim(1, async |time| {
             let first = WriteRequest::put(id("b", "k"), "touched");
-            let world = write_and_cut(time, json!({"r": "quorum"}), first, ttl).await;
-            submit(&world, 0, touch_at(Level::Quorum)).await.unwrap();
+            let (world, [near, cut]) = write_and_cut(time, json!({"r": "quorum"}), first, ttl).await;
+            submit(&world, near, touch_at(Level::Quorum)).await.unwrap();
             time.sleep(ttl + SECOND * 6 / 10).await;
 
             let at_one = WriteOptions { w: Level::One, ..WriteOptions::default() };
-            submit(&world, 2, WriteRequest::put(id("b", "k"), "blind").with_options(at_one)).await.unwrap();
+            submit(&world, cut, WriteRequest::put(id("b", "k"), "blind").with_options(at_one)).await.unwrap();
             world.heal();
             time.sleep(20 * SECOND).await;
 
-            assert_eq!(world.read(2, id("b", "k")).await.unwrap(), "blind+touched", "{ttl:?}");
+            assert_eq!(world.read(cut, id("b", "k")).await.unwrap(), "blind+touched", "{ttl:?}");
             world.cluster.end();
         });
     }
@@ -294,16 +300,16 @@ fn replica_that_missed_a_touch_keeps_the_value_that_it_takes_for_expired() {
 #[test]
 fn counter_that_was_touched_beyond_a_cut_stays_deleted() {
     sim(1, async |time| {
-        let world =
+        let (world, [near, cut]) =
             write_and_cut(time, json!({"mode": "counter"}), WriteRequest::increment(id("b", "k"), 1), HOUR).await;
         time.sleep(5 * SECOND).await;
-        submit(&world, 0, WriteRequest::delete(id("b", "k"))).await.unwrap();
-        submit(&world, 2, touch_at(Level::One)).await.unwrap();
+        submit(&world, near, WriteRequest::delete(id("b", "k"))).await.unwrap();
+        submit(&world, cut, touch_at(Level::One)).await.unwrap();
         world.heal();
         time.sleep(20 * SECOND).await;
 
-        assert_eq!(world.read(2, id("b", "k")).await.unwrap(), "");
-        let refused = submit(&world, 0, touch_at(Level::Quorum)).await.unwrap_err();
+        assert_eq!(world.read(cut, id("b", "k")).await.unwrap(), "");
+        let refused = submit(&world, near, touch_at(Level::Quorum)).await.unwrap_err();
         assert_eq!(refused.reason(), Some(ErrorReason::NoValue));
         world.cluster.end();
     });

@@ -82,6 +82,7 @@ mod sloppy_layouts;
 mod snapshots;
 mod steady_faults;
 mod sweep;
+mod touches;
 mod transactions;
 mod unconfirmed_clock;
 mod watch;

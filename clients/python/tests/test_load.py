@@ -143,7 +143,7 @@ def test_a_write_during_a_load_wins(client, key, name):
     assert bucket.get_or_load(f"{key}/other", never) == "loaded"
 
 
-@pytest.mark.parametrize("name", ["cached", "plain"])
+@pytest.mark.parametrize("name", ["cached", "plain", "atomic"])
 def test_a_delete_during_a_load_wins(client, key, name):
     def load():
         bucket.delete(key, context=bucket.put(key, "written").context)

@@ -139,7 +139,7 @@ export class Bucket<T> {
    * Replaces the key's siblings with `change(siblings)`, and returns that value.
    *
    * A concurrent write survives as a sibling. In a linearizable bucket, it makes the function run again instead.
-   * The value keeps its metadata and expiry, unless the options, the handle or the bucket set them.
+   * The value keeps its metadata and expiry, unless the call or handle sets them. A bucket's TTL can extend it.
    */
   update(key: Key, change: (siblings: T[]) => T | Promise<T>, options: UpdateOptions = {}): Promise<T> {
     return this.updateEntry(key, ({ values }) => change(values), options);

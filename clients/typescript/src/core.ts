@@ -45,8 +45,6 @@ export interface Settings {
   isCache: boolean;
   /** The longest time for which a cache records the absence of a key. */
   negativeTtlMs: number;
-  /** Whether a write without a TTL gets the bucket's own. */
-  hasTtl: boolean;
   fetchedAt: Moment;
 }
 
@@ -64,7 +62,6 @@ export function decodeSettings({ body }: Reply): Settings {
     maxClockDriftMs: mode === 'linearizable' ? parseDuration(required('max_clock_drift', drift)) : undefined,
     isCache: role === 'cache',
     negativeTtlMs: Math.min(parseDuration(view.negative_ttl ?? ''), parseDuration(view.ttl ?? '')),
-    hasTtl: role === 'cache' || !!view.ttl,
     fetchedAt: new Moment(),
   };
 }

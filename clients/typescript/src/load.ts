@@ -239,17 +239,18 @@ export class Load<T> {
     }
   }
 
-  #acquire(): Promise<Found<T>> {
+  #acquire(read = this.#read): Promise<Found<T>> {
     return this.core.send(
-      { ...this.#readDocument(), lease: 'acquire' },
+      { ...this.core.encode({ ...read, op: 'get', key: this.key }), lease: 'acquire' },
       (body) => ({ ...body, result: decodeRead(this.#keyB64, body, this.core.codec) }),
       this.#call,
     );
   }
 
+  /** Reads a store. As the read of a load, it gets a context that a put and a delete make outdated. */
   async #readVersion(): Promise<ReadResult<T>> {
-    const read = { ...this.#read, ...this.#call };
-    return this.core.read({ ...read, r: await this.core.versionedLevel(read), op: 'get', key: this.key });
+    const r = await this.core.versionedLevel({ ...this.#read, ...this.#call });
+    return (await this.#acquire({ ...this.#read, r })).result;
   }
 
   async #confirmAbsence(entry: Cached, cachedAt: number): Promise<void> {

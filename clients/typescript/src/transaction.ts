@@ -35,7 +35,7 @@ function encode<T>(core: Core<T>, operation: TransactionOperation<T>, inherited?
   let document = core.encode(operation);
   if (inherited && operation.op === 'put') document = inherited.complete(document, operation);
   const fields = { ...document, op: operation.op, amount: document.increment };
-  return pick(fields, ['op', 'key_b64', 'value_b64', 'content_type', 'meta', 'ttl', 'expires_at', 'amount']);
+  return pick(fields, ['op', 'key_b64', 'value_b64', 'content_type', 'meta', 'ttl', 'expires_at', 'inherit', 'amount']);
 }
 
 function send<T>(core: Core<T>, ops: WireOperation[], options: TransactOptions): Promise<Entry<T>[]> {
@@ -105,11 +105,10 @@ export async function transaction<T, R>(
         const id = encodeKey(key);
         const write = writes.get(id);
         if (write) return write.op === 'put' ? core.codec.decode(fromBase64(write.value_b64!)) : undefined;
-        const settings = await core.settings(options);
         const entry = reads.get(id) ?? (await core.read({ ...options, op: 'get', key, r: 'quorum' }));
         if (!reads.has(id)) {
           reads.set(id, entry);
-          inherited.set(id, new Inheritance(entry, settings));
+          inherited.set(id, new Inheritance(entry));
         }
         return reads.get(id)!.value;
       },

@@ -20,16 +20,12 @@ export async function update<T>(
   for (let conflicts = 0; ; conflicts++) {
     const settings = await core.settings(given);
     const current = await read(core, key, given, settings);
-    const inherited = new Inheritance(current, settings);
+    const inherited = new Inheritance(current);
     const value = await change(current);
 
     try {
       const put = { ...given, op: 'put', key, value, context: current.context } as const;
-      await core.run(put, decodeWrite, (plain) => {
-        const document = inherited.complete(plain, given);
-        // The node may know a newer expiry, and a cache does not show that of its backing bucket.
-        return document.expires_at || settings.isCache ? { ...document, inherit: 'expiry' } : document;
-      });
+      await core.run(put, decodeWrite, (plain) => inherited.complete(plain, given));
       return value;
     } catch (error) {
       if (!(error instanceof ConditionFailedError)) throw error;

@@ -125,7 +125,7 @@ test('a write during a load wins', async () => {
 });
 
 test('a delete during a load wins', async () => {
-  for (const name of ['cached', 'plain']) {
+  for (const name of ['cached', 'plain', 'atomic']) {
     const bucket = client.bucket(name, json());
     const key = randomUUID();
     await bucket.getOrLoad(key, async () => {

@@ -45,7 +45,7 @@ changed since, nothing is written. A concurrent write is kept as a new sibling. 
 the command lists the siblings and prompts; --delete without --seen deletes all siblings it finds.
 
 A new value keeps the metadata and media type of the newest sibling. It expires when the last sibling would have, unless
-the bucket has a ttl.
+the bucket's ttl ends later.
 
 Examples:
   quorate resolve carts alice                             prompt for the sibling to keep
@@ -182,8 +182,7 @@ pub(super) async fn resolve(mut args: ResolveArgs) -> Result<(), Failure> {
     };
     let request = match (given, args.delete) {
         (Some(value), _) => {
-            let defaults = client.bucket_defaults(id.bucket.clone(), args.connection.timeout).await;
-            let inherited = Inheritance::of(&seen.siblings, defaults.map_err(Failure::from_read_error)?);
+            let inherited = Inheritance::of(&seen.siblings);
             let value = inherited.describe(Value { content_type: args.content_type.clone(), ..value });
             inherited.apply_expiry(WriteRequest::put(id.clone(), value).with_options(options))
         }

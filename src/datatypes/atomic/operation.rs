@@ -67,6 +67,8 @@ pub(crate) struct Idempotency {
 pub(crate) struct Operation {
     pub(crate) action: Action,
     pub(crate) condition: Option<Condition>,
+    /// Whether a [`Condition::Version`] names a version at which the key has no value.
+    pub(crate) expects_absence: bool,
     pub(crate) idempotency: Option<Idempotency>,
     /// Takes the place of an idempotency key in an [`Action::Redis`].
     pub(crate) write_id: Option<WriteId>,
@@ -117,6 +119,7 @@ impl Operation {
         Self {
             action,
             condition: None,
+            expects_absence: false,
             idempotency: None,
             write_id: None,
             first_attempt: None,
@@ -183,7 +186,7 @@ impl Operation {
             None => true,
             Some(Condition::Absent) => current.is_none(),
             Some(Condition::Exists) => current.is_some(),
-            Some(Condition::Version(expected)) => current.is_some() && version == expected,
+            Some(Condition::Version(expected)) => current.is_none() == self.expects_absence && version == expected,
         };
         if !holds {
             return Err(Rejection::ConditionFailed);

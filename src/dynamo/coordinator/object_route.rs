@@ -1,14 +1,13 @@
 //! The placement of one object in the live layouts.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::missing_regions;
 use super::route::Route;
 use crate::dynamo::cluster::LayoutSnapshot;
-use crate::dynamo::replica::{LocalWrite, MergeCause, MergeRequest, Place};
+use crate::dynamo::replica::{ExpiredValues, LocalWrite, MergeCause, MergeRequest, Place};
 use crate::kv::{Error, ErrorCode, ReplicaReport};
 use crate::platform::transport::messages::{StoreHintRequest, Target};
 use crate::protocol::causality::{self, ExpiryChange, MergeRules};
@@ -164,7 +163,7 @@ impl ObjectRoute {
             first_attempt: None,
             overwrite_check: None,
             expiry: ExpiryChange::Replace,
-            behind: Duration::ZERO,
+            expired: ExpiredValues::Keep,
         }
     }
 

@@ -47,7 +47,8 @@ pub(super) fn not_applied_error(error: &ReplicaError) -> Error {
         | ReplicaError::HintUnreadable
         | ReplicaError::Syncing
         | ReplicaError::TooOld(_)
-        | ReplicaError::NeedsLookup => ErrorCode::ReplicasFailed,
+        | ReplicaError::NeedsLookup
+        | ReplicaError::NeedsExpiryCheck => ErrorCode::ReplicasFailed,
         ReplicaError::ReadOnly(_) => ErrorCode::ReadOnly,
         ReplicaError::NoRoom => ErrorCode::DiskFull,
         ReplicaError::HintsFull => ErrorCode::HintsFull,

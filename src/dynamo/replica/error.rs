@@ -59,6 +59,9 @@ pub enum ReplicaError {
     /// The write has skipped the read that looks for another attempt, and needs it. Nothing was written.
     #[error("the replicas must first be checked for an earlier attempt")]
     NeedsLookup,
+    /// The key has expired values, which the write may drop only after a read of the other replicas. Nothing was written.
+    #[error("the replicas must first be checked for a later expiry")]
+    NeedsExpiryCheck,
     /// The record is damaged.
     #[error("the record cannot be decoded: {0}")]
     Malformed(String),
@@ -110,7 +113,7 @@ impl ReplicaError {
     pub(crate) fn refusal(&self) -> RefusalCode {
         match self {
             Self::Damaged | Self::HintUnreadable => RefusalCode::Damaged,
-            Self::Syncing | Self::NeedsLookup => RefusalCode::Syncing,
+            Self::Syncing | Self::NeedsLookup | Self::NeedsExpiryCheck => RefusalCode::Syncing,
             Self::ReadOnly(_) => RefusalCode::ReadOnly,
             Self::NoRoom => RefusalCode::NoRoom,
             Self::HintsFull => RefusalCode::HintsFull,

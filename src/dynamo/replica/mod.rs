@@ -65,7 +65,7 @@ pub(crate) use recovery::restored::{clear_meta, copied_from};
 pub(crate) use recovery::stranded::StrandedKeys;
 pub(crate) use recovery::{Recovery, snapshot};
 pub(crate) use requests::claim::Claim;
-pub(crate) use requests::client_write::{LocalWrite, VersionedWrite};
+pub(crate) use requests::client_write::{ExpiredValues, LocalWrite, VersionedWrite};
 pub(crate) use requests::conflict_log::{ConflictLog, Predecessors};
 pub use requests::list::Listing;
 pub(crate) use requests::list::{LocalListEntry, LocalListQuery, RangeQuery};

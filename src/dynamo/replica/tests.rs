@@ -123,7 +123,7 @@ impl TestReplica {
             first_attempt: None,
             overwrite_check: None,
             expiry: crate::protocol::causality::ExpiryChange::Replace,
-            behind: Duration::ZERO,
+            expired: super::ExpiredValues::Keep,
         }
     }
 

@@ -137,6 +137,9 @@ pub(crate) struct WireOperation {
     default_ttl_ms: Option<u64>,
     #[prost(uint64, optional, tag = "25")]
     first_attempt_ms: Option<u64>,
+    /// Release 0.8.0 ignores this, and so fails the condition.
+    #[prost(bool, tag = "26")]
+    expects_absence: bool,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -267,7 +270,7 @@ impl From<WireProgram> for Program {
 
 impl From<Operation> for WireOperation {
     fn from(
-        Operation { action, condition, idempotency, write_id, first_attempt, max_value, default_ttl }: Operation,
+        Operation { action, condition, expects_absence, idempotency, write_id, first_attempt, max_value, default_ttl }: Operation,
     ) -> Self {
         let (action, expiry) = match action {
             Action::Read => (WireAction::Read(()), Expiry::Keep),
@@ -294,6 +297,7 @@ impl From<Operation> for WireOperation {
                 Condition::Exists => WireCondition::Exists(true),
                 Condition::Version(version) => WireCondition::Version(version.into()),
             }),
+            expects_absence,
             request_id: idempotency.map(|request| request.id),
             fingerprint: idempotency.map_or(0, |request| request.fingerprint),
             max_value,
@@ -328,6 +332,7 @@ impl WireOperation {
                 WireCondition::Exists(true) => Condition::Exists,
                 WireCondition::Version(version) => Condition::Version(version.into()),
             }),
+            expects_absence: self.expects_absence,
             idempotency: self.request_id.map(|id| Idempotency { id, fingerprint: self.fingerprint }),
             first_attempt: self.first_attempt_ms.map(|at| FirstAttempt(Wall(at))),
             max_value: self.max_value,

@@ -35,7 +35,7 @@ pub(crate) struct CacheBucket {
     pub(super) name: Bucket,
     /// Prefix of the bucket's keys in memory. A purge or a new source changes it, which hides all earlier entries.
     pub(super) namespace: u64,
-    pub(super) ttl: Duration,
+    pub(crate) ttl: Duration,
     /// This node's region in the newest layout.
     pub(crate) region: String,
     pub(super) moves: Moves,

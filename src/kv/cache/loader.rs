@@ -196,7 +196,11 @@ impl Miss<'_> {
             if current.etag != self.before.etag {
                 return Ok(latest(&current));
             }
-            kv.put(id, loaded, WriteOptions { context: Some(self.before.context.clone()), ..write }).await?;
+            match kv.put(id, loaded, WriteOptions { context: Some(self.before.context.clone()), ..write }).await {
+                // In a linearizable bucket, the context is a condition that every such write fails.
+                Err(error) if error.code != ErrorCode::PreconditionFailed => return Err(error),
+                _ => {}
+            }
         }
         Ok(None)
     }

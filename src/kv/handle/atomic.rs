@@ -119,8 +119,8 @@ impl<C: Codec> BucketHandle<C> {
             let inherited = inherited.unwrap_or_default();
             let value = inherited.describe_encoded(C::encode(&changed).map_err(HandleError::Encode)?);
             let mut request = WriteRequest::put(self.id(key)?, value).with_condition(condition);
-            request.expires_at = inherited.expiry(self.overrides.ttl);
-            match self.submit(key, request).await {
+            request.options.ttl = self.overrides.ttl;
+            match self.submit(key, inherited.apply_expiry(request)).await {
                 Err(HandleError::ConditionFailed { .. }) => {}
                 result => return result.map(|_| Some(changed)),
             }
@@ -154,7 +154,7 @@ impl<C> BucketHandle<C> {
         let found = self.kv.get(self.id(key)?, options).await?;
 
         let version = found.etag.map(ETag::version);
-        let inherited = Inheritance::of(&found.siblings, defaults);
+        let inherited = Inheritance::of(&found.siblings);
         Ok(sole_value(key, found)?.zip(version).map(|(bytes, version)| Versioned { bytes, version, inherited }))
     }
 

@@ -50,7 +50,8 @@ impl Overrides {
 
     /// Adds the options that [`WriteOptions`] lacks.
     pub(super) fn apply_to(&self, mut request: WriteRequest) -> WriteRequest {
-        let can_keep_ttl = !request.is_delete() && !request.is_touch() && request.expires_at.is_none();
+        let sets_time = request.expires_at.is_some() && !request.inherits_expiry;
+        let can_keep_ttl = !request.is_delete() && !request.is_touch() && !sets_time;
         request.keep_ttl = self.keep_ttl && can_keep_ttl;
         if self.one_round_trip { request.in_one_round_trip() } else { request }
     }

@@ -159,12 +159,7 @@ impl<C> Transaction<C> {
         let read = state.reads.get(&key).and_then(Option::as_ref);
         let inherited = read.map(|read| read.inherited.clone()).unwrap_or_default();
 
-        let ttl = self.bucket.overrides.ttl;
-        let operation = match inherited.expiry(ttl) {
-            Some(expires_at) => KeyOperation::PutUntil(describe(&inherited), expires_at),
-            None => KeyOperation::Put(describe(&inherited), ttl),
-        };
-        state.writes.insert(key, operation);
+        state.writes.insert(key, inherited.operation(describe(&inherited), self.bucket.overrides.ttl));
         Ok(())
     }
 }

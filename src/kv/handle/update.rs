@@ -27,7 +27,7 @@ impl<C: Codec> BucketHandle<C> {
     /// all but one of them fail instead; use [`update_atomically`](Self::update_atomically) there.
     ///
     /// The result keeps the metadata and content type of the newest value. It expires when the last of the values would
-    /// have, unless the handle or the bucket has a [`ttl`](Self::ttl).
+    /// have, or after the bucket's `ttl` if that is later. A [`ttl`](Self::ttl) of the handle replaces both.
     pub async fn update(&self, key: &str, merge: impl FnOnce(Vec<C::Item>) -> C::Item) -> Result<C::Item, HandleError> {
         self.update_entry(key, |entry| merge(entry.values)).await
     }
@@ -44,7 +44,7 @@ impl<C: Codec> BucketHandle<C> {
         let reads = self.overrides.context_read(defaults).may_miss_if(false);
         let found = Box::pin(reads.read(&*self.kv, &id, self.overrides.read(defaults))).await?;
 
-        let inherited = Inheritance::of(&found.siblings, defaults);
+        let inherited = Inheritance::of(&found.siblings);
         let options = WriteOptions { context: Some(found.context.clone()), ..self.overrides.write(defaults) };
         let merged = merge(Self::decode_entry(key, found)?);
         let value = inherited.describe_encoded(C::encode(&merged).map_err(HandleError::Encode)?);
@@ -63,6 +63,7 @@ impl<C: Codec> BucketHandle<C> {
         }
 
         request.expires_at = None;
+        request.inherits_expiry = false;
         request.options.ttl = remaining(expires_at, self.env().clock.wall());
         self.put_or_delete(request).await
     }

@@ -75,7 +75,7 @@ impl MockKv {
     }
 
     fn operation(&self, state: &State, request: &WriteRequest) -> Result<Operation, Error> {
-        request.to_operation(&self.bucket_rules(state, &request.id.bucket))
+        request.to_operation(&self.bucket_rules(state, &request.id.bucket), state.wall)
     }
 
     pub(super) fn bucket_rules(&self, state: &State, bucket: &Bucket) -> BucketRules {

@@ -38,6 +38,7 @@ impl MockKv {
             idempotency_window,
             first_attempt: None,
             below_attempts: Default::default(),
+            drops_expired_before: Wall(u64::MAX),
         };
         let local = state.objects.get(id).cloned().unwrap_or_default();
         if request.is_touch() && !local.is_live(now) {

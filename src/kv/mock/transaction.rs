@@ -23,7 +23,7 @@ pub(super) fn run(mock: &MockKv, request: &TransactionRequest) -> Result<Transac
     }
     request.check_expiries(|| state.wall)?;
     let rules = mock.bucket_rules(&state, &request.bucket);
-    let plan = TransactionPlan::new(request, &rules, MergeRules::default().idempotency_window)?;
+    let plan = TransactionPlan::new(request, &rules, MergeRules::default().idempotency_window, state.wall)?;
     state.wall = Wall(state.wall.0 + 1);
     let mut view = View::new(state.wall, Isolation::Lock);
     let mut output = Ok(Default::default());

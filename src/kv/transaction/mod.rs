@@ -71,13 +71,24 @@ pub enum KeyOperation {
     Increment(i64, Lifetime),
     /// Stores a value that expires at a fixed time.
     PutUntil(Value, Wall),
+    /// Replaces a value that expires at this time, or never. The new one does too, unless the bucket's TTL ends later.
+    Update(Value, Option<Wall>),
 }
 
 impl KeyOperation {
+    /// Returns the fixed expiry time of a put.
+    pub(crate) const fn expires_at(&self) -> Option<Wall> {
+        match self {
+            Self::PutUntil(_, at) => Some(*at),
+            Self::Update(_, at) => *at,
+            Self::Get | Self::Put(..) | Self::Delete | Self::Increment(..) => None,
+        }
+    }
+
     /// Returns the value of a put.
     pub(crate) const fn value(&self) -> Option<&Value> {
         match self {
-            Self::Put(value, _) | Self::PutUntil(value, _) => Some(value),
+            Self::Put(value, _) | Self::PutUntil(value, _) | Self::Update(value, _) => Some(value),
             Self::Get | Self::Delete | Self::Increment(..) => None,
         }
     }
@@ -109,8 +120,8 @@ impl TransactionRequest {
     /// Rejects a fixed expiry that is too far ahead. `now` reads the wall clock.
     pub(crate) fn check_expiries(&self, now: impl Fn() -> Wall) -> Result<(), Error> {
         for (_, operation) in &self.operations {
-            if let KeyOperation::PutUntil(_, expires_at) = operation {
-                check_expiry(*expires_at, Lifetime::UNSPECIFIED, now())?;
+            if let Some(expires_at) = operation.expires_at() {
+                check_expiry(expires_at, Lifetime::UNSPECIFIED, now())?;
             }
         }
         Ok(())

@@ -31,7 +31,12 @@ pub(crate) struct TransactionPlan {
 }
 
 impl TransactionPlan {
-    pub(crate) fn new(request: &TransactionRequest, rules: &BucketRules, window: Duration) -> Result<Self, Error> {
+    pub(crate) fn new(
+        request: &TransactionRequest,
+        rules: &BucketRules,
+        window: Duration,
+        now: Wall,
+    ) -> Result<Self, Error> {
         if request.conditions.len().max(request.operations.len()) > MAX_OPERATIONS {
             let detail =
                 format!("a transaction can have at most {MAX_OPERATIONS} conditions and as many operations; split it");
@@ -48,13 +53,17 @@ impl TransactionPlan {
                 KeyOperation::PutUntil(value, at) => {
                     (WriteRequest::put(id.clone(), value).with_expiry(at), Default::default())
                 }
+                KeyOperation::Update(value, expires_at) => {
+                    let put = WriteRequest::put(id.clone(), value);
+                    (WriteRequest { expires_at, inherits_expiry: true, ..put }, Default::default())
+                }
                 KeyOperation::Delete => (WriteRequest::delete(id.clone()), Default::default()),
                 KeyOperation::Increment(amount, ttl) => (WriteRequest::increment(id.clone(), amount), ttl),
             };
             // A bucket may reject unconditional writes.
             let condition = request.conditions.iter().find(|(own, _)| own == key).map(|(_, condition)| *condition);
             let write = WriteRequest { condition, options: WriteOptions { ttl, ..WriteOptions::default() }, ..write };
-            let operation = write.to_operation(rules).map_err(|error| at("ops", position, error))?;
+            let operation = write.to_operation(rules, now).map_err(|error| at("ops", position, error))?;
             Ok((id, Operation { condition: None, ..operation }))
         };
         Ok(Self {

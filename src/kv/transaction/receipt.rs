@@ -68,6 +68,9 @@ pub(super) fn fingerprint(request: &TransactionRequest) -> Vec<u8> {
                 add(&[b"increment", key.as_bytes(), &amount.to_be_bytes(), ttl.to_string().as_bytes()]);
             }
             KeyOperation::Put(value, ttl) => add(&[b"put", key.as_bytes(), &value.bytes, ttl.to_string().as_bytes()]),
+            KeyOperation::Update(value, at) => {
+                add(&[b"update", key.as_bytes(), &value.bytes, &at.map_or(u64::MAX, |at| at.0).to_be_bytes()]);
+            }
             KeyOperation::PutUntil(value, at) => {
                 add(&[b"put until", key.as_bytes(), &value.bytes, &at.0.to_be_bytes()])
             }

@@ -88,6 +88,16 @@ struct TransactionOperation {
     /// Instead of `ttl`, a fixed expiry time (RFC 3339) for a put.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     expires_at: Option<String>,
+    /// Marks a put without a `ttl` as an update, like the header `Quorate-Inherit`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    inherit: Option<Inherited>,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(inline)]
+enum Inherited {
+    Expiry,
 }
 
 /// The results of a transaction that was applied.
@@ -175,7 +185,7 @@ impl TransactionCondition {
 
 impl TransactionOperation {
     fn parse(self) -> Result<(Key, KeyOperation), Invalid> {
-        let Self { op, key, key_b64, value, value_b64, content_type, meta, amount, ttl, expires_at } = self;
+        let Self { op, key, key_b64, value, value_b64, content_type, meta, amount, ttl, expires_at, inherit } = self;
         let is_put = op == Verb::Put;
         let is_increment = op == Verb::Increment;
         let fields = [
@@ -185,6 +195,7 @@ impl TransactionOperation {
             ("amount", amount.flatten().is_some(), is_increment),
             ("ttl", ttl.is_some(), is_put || is_increment),
             ("expires_at", expires_at.is_some(), is_put),
+            ("inherit", inherit.is_some(), is_put && ttl.is_none()),
         ];
         if let Some((name, ..)) = fields.into_iter().find(|(_, is_set, applies)| *is_set && !applies) {
             return Err(Invalid::Unused(name));
@@ -200,8 +211,9 @@ impl TransactionOperation {
             Verb::Get => KeyOperation::Get,
             Verb::Put => {
                 let value = Value { bytes: bytes_of("value", value, value_b64)?, content_type, meta };
-                match expires_at {
-                    Some(text) => KeyOperation::PutUntil(value, date::parse_rfc3339(&text).ok_or(Invalid::ExpiresAt)?),
+                match expires_at.map(|text| date::parse_rfc3339(&text).ok_or(Invalid::ExpiresAt)).transpose()? {
+                    at if inherit.is_some() => KeyOperation::Update(value, at),
+                    Some(at) => KeyOperation::PutUntil(value, at),
                     None => KeyOperation::Put(value, ttl),
                 }
             }
@@ -215,7 +227,9 @@ impl TransactionOperation {
         let (op, value, amount, ttl) = match operation {
             KeyOperation::Get => (Verb::Get, None, None, Lifetime::UNSPECIFIED),
             KeyOperation::Put(value, ttl) => (Verb::Put, Some(value), None, *ttl),
-            KeyOperation::PutUntil(value, _) => (Verb::Put, Some(value), None, Lifetime::UNSPECIFIED),
+            KeyOperation::PutUntil(value, _) | KeyOperation::Update(value, _) => {
+                (Verb::Put, Some(value), None, Lifetime::UNSPECIFIED)
+            }
             KeyOperation::Delete => (Verb::Delete, None, None, Lifetime::UNSPECIFIED),
             KeyOperation::Increment(amount, ttl) => (Verb::Increment, None, Some(*amount), *ttl),
         };
@@ -229,7 +243,8 @@ impl TransactionOperation {
             meta: value.map(|value| value.meta.clone()).unwrap_or_default(),
             amount: amount.map(Some),
             ttl: (ttl != Lifetime::UNSPECIFIED).then(|| ttl.to_string()),
-            expires_at: if let KeyOperation::PutUntil(_, at) = operation { Some(date::rfc3339(*at)) } else { None },
+            expires_at: operation.expires_at().map(date::rfc3339),
+            inherit: matches!(operation, KeyOperation::Update(..)).then_some(Inherited::Expiry),
         }
     }
 }

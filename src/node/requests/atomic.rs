@@ -13,6 +13,7 @@ use crate::datatypes::atomic::{Action, Applied, Operation, Register};
 use crate::features::atomic::{AtomicPlan, AtomicResult};
 use crate::features::transactions::Registers;
 use crate::kv::atomic::not_atomic_error;
+use crate::kv::cache::OnMiss;
 use crate::kv::{Error, InternalCause, Lifetime, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
 use crate::node::buckets::catalog::Catalog;
 use crate::node::buckets::locks::LockSupport;
@@ -64,7 +65,12 @@ impl AtomicRequests {
         result
     }
 
-    pub(crate) async fn read(&self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
+    pub(crate) async fn read(
+        &self,
+        id: &ObjectId,
+        options: &ReadOptions,
+        on_miss: OnMiss,
+    ) -> Result<ReadAnswer, Error> {
         self.node.ensure_serving()?;
         reject_sloppy(options.sloppy, &id.bucket)?;
         let is_weak = self.node.proposer.is_below_majority(id, options.r)?;
@@ -93,7 +99,12 @@ impl AtomicRequests {
 
         let AtomicResult { applied, counted, explain, .. } = self.apply(id, plan).await?;
         let applied = elements::assemble(self, id, applied, options.timeout).await?;
-        Ok(applied.into_read_answer(counted, with_trace_id(options.trace, explain)))
+        let explain = with_trace_id(options.trace, explain);
+        Ok(if on_miss == OnMiss::Lease {
+            applied.into_load_answer(counted, explain)
+        } else {
+            applied.into_read_answer(counted, explain)
+        })
     }
 
     pub(crate) async fn write(
@@ -116,7 +127,12 @@ impl AtomicRequests {
             return Err(Error::bad_parameter(detail));
         }
 
-        let operation = request.to_operation(&request.rules(self.catalog.rules_of(&id.bucket)))?;
+        let mut rules = request.rules(self.catalog.rules_of(&id.bucket));
+        if request.inherits_expiry {
+            // A cache has a TTL even if its settings name none.
+            rules.ttl = rules.ttl.or_else(|| self.node.cache.bucket(&id.bucket).map(|cache| cache.ttl));
+        }
+        let operation = request.to_operation(&rules, self.node.estimated_time())?;
         let plan = AtomicPlan {
             operation: Operation { first_attempt, ..operation },
             level: options.w,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::fleet_gate::StoreAccess;
 use super::observation::{Metric, Observation};
 use super::store::StoreRequests;
+use crate::datatypes::atomic::Expiry;
 use crate::dynamo::replica::Change;
 use crate::features::atomic::AtomicPlan;
 use crate::features::cache::{CacheBucket, CacheHost, Source};
@@ -15,7 +16,7 @@ use crate::kv::cache::{CacheOutcome, CacheRead, CacheStatus, OnMiss};
 use crate::kv::context_read::{implies, readable, without_waiting_for_repair};
 use crate::kv::{
     ContextToken, Error, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions,
-    WriteRequest, check_write, open_floor,
+    WriteRequest, check_write, open_context, open_floor,
 };
 use crate::node::buckets::catalog::Catalog;
 use crate::node::state::NodeState;
@@ -142,6 +143,7 @@ impl CacheRequests {
         };
 
         let is_delete = request.is_delete();
+        let inherited = request.inherited_expiry(Some(bucket.ttl), self.node.estimated_time());
         let WriteRequest { ref id, value, expires_at, options, patch, keep_ttl, lookup, inherits_expiry, .. } = request;
         ensure_cache_serving(&self.node, &bucket, &id.bucket)?;
         if patch.is_none() {
@@ -163,7 +165,14 @@ impl CacheRequests {
             if is_delete {
                 options = Box::pin(self.with_floor_of_a_load(&bucket, id, options)).await?;
             }
-            let options = self.with_stored_floor(&stored, options).await?;
+            let mut options = self.with_stored_floor(&stored, options).await?;
+
+            // The client has read the expiry of a cached copy, which is only a lower bound. So the coordinator must have the
+            // stored value. A client of release 0.8.0 reports no expiry, which must not cancel the store's TTL.
+            let inherits_expiry = inherits_expiry && (expires_at.is_some() || rules.ttl.is_none());
+            if inherits_expiry {
+                options.floor = self.floor_with_context(&stored, &options)?;
+            }
 
             let write = WriteRequest {
                 expires_at,
@@ -179,13 +188,23 @@ impl CacheRequests {
 
         reject_durable(options.durable, &id.bucket)?;
         let remaining = |at: Wall| Duration::from_millis(at.0.saturating_sub(self.node.estimated_time().0).max(1));
-        let ttl = expires_at.map(remaining).map_or(options.ttl, Lifetime::For);
+        let fixed = expires_at.filter(|_| !matches!(inherited, Some(Expiry::After(_))));
+        let ttl = fixed.map(remaining).map_or(options.ttl, Lifetime::For);
 
         let admitted = StoreAccess::write(&options).admit_key(&self.node, id)?;
         let options = WriteOptions { ttl, ..options };
         let answer = self.node.cache.write(&bucket, &id.key, value, &options, first_attempt).await?;
         admitted.confirm()?;
         Ok(answer)
+    }
+
+    /// Returns a write's session floor, raised to its context.
+    fn floor_with_context(&self, stored: &ObjectId, options: &WriteOptions) -> Result<Option<FloorToken>, Error> {
+        let Some(context) = &options.context else { return Ok(options.floor.clone()) };
+        let keys = self.node.ensure_serving()?;
+        let (generation, read) = open_context(&keys, stored, context)?;
+        let floor = FloorToken(keys.sign_both(stored, generation, &read).1);
+        Ok(Some(options.floor.iter().fold(floor, |floor, own| floor.and(own))))
     }
 
     /// Makes a delete without a context supersede what the cache would load at its read level. If that level is unavailable,

@@ -84,7 +84,9 @@ pub(crate) fn transaction(request: &TransactionRequest) -> Request {
         let (own, bytes) = match operation {
             KeyOperation::Get => (Effect::Read, 0),
             KeyOperation::Delete => (Effect::Remove, 0),
-            KeyOperation::Put(value, _) | KeyOperation::PutUntil(value, _) => (Effect::Replace, value.bytes.len()),
+            KeyOperation::Put(value, _) | KeyOperation::PutUntil(value, _) | KeyOperation::Update(value, _) => {
+                (Effect::Replace, value.bytes.len())
+            }
             KeyOperation::Increment(..) => (Effect::Replace, 0),
         };
         effect = effect.max(own);

@@ -75,7 +75,7 @@ impl Requests {
             let options = ReadOptions { trace, ..options };
             match cache {
                 Some(cache) => Box::pin(self.caches.read(cache, id, options, on_miss).map_ok(from_cache)),
-                None => Box::pin(self.read_store(id, options)),
+                None => Box::pin(self.read_store(id, options, on_miss)),
             }
         })
     }
@@ -100,10 +100,15 @@ impl Requests {
         Some(hit)
     }
 
-    pub(super) async fn read_store<T: From<ReadAnswer>>(&self, id: ObjectId, options: ReadOptions) -> Result<T, Error> {
+    pub(super) async fn read_store<T: From<ReadAnswer>>(
+        &self,
+        id: ObjectId,
+        options: ReadOptions,
+        on_miss: OnMiss,
+    ) -> Result<T, Error> {
         self.node.wait_while_paused().await;
         if self.catalog.is_linearizable(&id.bucket) {
-            Box::pin(self.atomic.read(&id, &options)).await.map(T::from)
+            Box::pin(self.atomic.read(&id, &options, on_miss)).await.map(T::from)
         } else {
             self.store.read_and_sign(&id, &options).await.map(T::from)
         }

@@ -13,6 +13,7 @@ use super::query::QueryPage;
 use crate::datatypes::atomic::Register;
 use crate::datatypes::redis::paged;
 use crate::dynamo::coordinator::{FoundKey, GroupPage, GroupRead, ListMode, ListPlan, PlannedGap, time_left};
+use crate::kv::cache::OnMiss;
 use crate::kv::index::{PageQuery, unknown_index_error};
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{
@@ -263,7 +264,7 @@ impl PageBuilder<'_> {
         let options =
             ReadOptions { r: self.plan.r, timeout: self.read_timeout(), trace: self.trace, ..ReadOptions::default() };
         let mut observation = Observation::of_operation(&self.requests.node, Metric::Read(options.r));
-        let mut result = Box::pin(self.requests.read_store::<ReadAnswer>(id.clone(), options)).await;
+        let mut result = Box::pin(self.requests.read_store::<ReadAnswer>(id.clone(), options, OnMiss::Report)).await;
         observation.end(&mut result, false);
         let answer = result?;
 

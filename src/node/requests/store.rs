@@ -5,12 +5,11 @@ use std::sync::Arc;
 use super::fleet_gate::StoreAccess;
 use crate::dynamo::coordinator::{CoordinatedRead, CoordinatedWrite, QuorumWrite, SessionFloor};
 use crate::kv::admin::BucketRules;
-use crate::kv::expiry::mark_request;
+use crate::kv::expiry::{StoredExpiry, mark_request};
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{
-    ContextToken, ETag, Error, ErrorCode, FloorToken, Lifetime, ReadAnswer, ReadOptions, Value, WriteAnswer,
-    WriteOptions, WriteRequest, check_write, expired, open_context, open_floor, payload_of, request_of,
-    requested_lifetime, views,
+    ContextToken, ETag, Error, ErrorCode, FloorToken, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions,
+    WriteRequest, check_write, expired, open_context, open_floor, payload_of, request_of, requested_lifetime, views,
 };
 use crate::node::buckets::catalog::Catalog;
 use crate::node::state::NodeState;
@@ -72,7 +71,8 @@ impl StoreRequests {
         rules: BucketRules,
     ) -> Result<WriteAnswer, Error> {
         request.check_touch_has_expiry(rules.ttl)?;
-        let expiry = self.expiry_change(&request, &rules);
+        let now = self.node.peers.clock().now().estimate();
+        let StoredExpiry { change: expiry, ttl, at } = request.expiry_in_store(rules.ttl, now);
         // A touch is validated and routed like a put.
         let value = if request.is_touch() { Some(Value::default()) } else { request.value };
         let WriteRequest { ref id, expires_at, ref options, lookup, .. } = request;
@@ -95,8 +95,7 @@ impl StoreRequests {
         };
         let supersedes = supersedes.map_err(|error| Error::refused(ErrorCode::ContextRequired, error.to_string()))?;
 
-        let ttl = if value.is_some() && expires_at.is_none() { options.ttl.within(rules.ttl) } else { None };
-        let payload = Payload { expires_at, ..payload_of(value, self.node.peers.clock().now().estimate()) };
+        let payload = Payload { expires_at: at, ..payload_of(value, now) };
         let write = QuorumWrite {
             ttl,
             supersedes,
@@ -111,26 +110,6 @@ impl StoreRequests {
         admitted.confirm()?;
         wrote.explain = with_trace_id(options.trace, wrote.explain);
         Ok(self.write_response(&keys, id, wrote))
-    }
-
-    /// Decides what a write does with the current expiry. An update keeps it if it can, because the client has read at
-    /// most an older one.
-    fn expiry_change(&self, request: &WriteRequest, rules: &BucketRules) -> ExpiryChange {
-        let WriteOptions { ttl, sloppy, w, .. } = request.options;
-        let requested = request.expiry_change();
-        if !request.inherits_expiry || requested != ExpiryChange::Replace || ttl != Lifetime::UNSPECIFIED {
-            return requested;
-        }
-
-        if sloppy || w == Level::Any {
-            ExpiryChange::Replace
-        } else if request.expires_at.is_some() {
-            ExpiryChange::Refresh
-        } else if rules.ttl.is_none() {
-            ExpiryChange::Keep
-        } else {
-            ExpiryChange::Replace
-        }
     }
 
     fn write_response(&self, keys: &TokenKeys, id: &ObjectId, wrote: CoordinatedWrite) -> WriteAnswer {
@@ -182,7 +161,7 @@ pub(super) fn quorum_write(
 ) -> Result<QuorumWrite, Error> {
     // Fallbacks cannot count if the write needs the stored expiry. Otherwise, at level `any`, a hint alone is enough.
     let (w, sloppy) = match (options.w, expiry) {
-        (w, ExpiryChange::Replace) => (w, options.sloppy || w == Level::Any),
+        (w, _) if expiry == ExpiryChange::Replace || expiry.is_inherited() => (w, options.sloppy || w == Level::Any),
         (Level::Any, _) => (Level::One, false),
         (w, _) => (w, false),
     };

@@ -61,6 +61,7 @@ pub(super) async fn transact(atomic: &AtomicRequests, request: TransactionReques
         &request,
         &atomic.catalog.rules_of(bucket),
         atomic.node.config.cluster.idempotency_window,
+        atomic.node.estimated_time(),
     )?
     .with_first_attempt(first_attempt);
     if atomic.node.env.buggify.injects(Bug::IgnoreReceipt) {

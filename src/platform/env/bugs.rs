@@ -28,8 +28,10 @@ pub const SKIP_ACCEPTOR_RECOVERY: &str = "who has forgotten asks everybody befor
 pub const REMOVE_SKIPS_FLOOR: &str = "remove skips floor";
 /// A fallback removes entries from its hint for one owner, without merging its hints for the others.
 pub const FALLBACK_REMOVES_FROM_ONE_HINT: &str = "fallback removes from one hint";
-/// A coordinator whose copy has expired starts the key afresh without asking the other owners.
+/// A coordinator drops the values that have expired in its copy, without asking the other owners.
 pub const UPDATE_TRUSTS_LOCAL_EXPIRY: &str = "update trusts local expiry";
+/// Any owner coordinates a touch, or a write that keeps the expiry.
+pub const TOUCH_SKIPS_FIRST_OWNER: &str = "touch skips first owner";
 
 // Linearizable buckets
 

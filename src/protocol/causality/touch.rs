@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use super::mint::add_dot;
-use super::{Horizon, MergeRules, MintedWrite, Object, Payload, Sibling, Write};
+use super::{Horizon, MergeRules, MintedWrite, Object, Payload, Sibling, Supersedes, Write};
 use crate::protocol::types::{ActorId, Stamp, Wall};
 
 /// The effect of a write on the key's current expiry.
@@ -21,9 +21,35 @@ pub(crate) enum ExpiryChange {
     Keep = 1,
     /// The current value gets the write's expiry.
     Touch = 2,
-    /// Like `Keep`, for a write that has the expiry of what its client read. That applies unless the coordinator has all
-    /// of the write's context, and so knows at least as much.
-    Refresh = 3,
+    /// The new value has the expiry of the current one, even if that has passed. The write has the expiry that its client
+    /// read, which applies if the coordinator knows less than the client, or has no value left.
+    Inherit = 3,
+    /// Like `Inherit`, but the write has the bucket's TTL, and the later expiry applies. Release 0.8.0 takes this for
+    /// `Replace`, which is what it does with such an update itself.
+    Extend = 4,
+}
+
+impl ExpiryChange {
+    /// Returns whether the write is an update, which has an expiry to fall back on.
+    pub(crate) const fn is_inherited(self) -> bool {
+        matches!(self, Self::Inherit | Self::Extend)
+    }
+
+    /// Returns the expiry of the value that `write` adds to `local`.
+    pub(crate) fn resolve(self, local: &Object, write: &Write, now: Wall) -> Option<Wall> {
+        let own = write.payload.expires_at;
+        let values = local.payloads().filter(|payload| !payload.is_tombstone());
+        let Some(current) = values.max_by_key(|payload| Horizon::of(payload)) else { return own };
+        let is_behind = matches!(&write.supersedes, Supersedes::Covered(read) if !local.context().covers_all(read));
+
+        match self {
+            Self::Keep if current.is_live(now) => current.expires_at,
+            // Replicas may have dropped everything that expired at an earlier time.
+            Self::Inherit if !is_behind => current.expires_at.map(|at| at.max(now + Duration::from_millis(1))),
+            Self::Extend if !is_behind => current.expires_at.zip(own).map(|(current, own)| current.max(own)),
+            _ => own,
+        }
+    }
 }
 
 impl Payload {
@@ -49,11 +75,6 @@ impl Sibling {
 }
 
 impl Object {
-    /// Returns the live value that expires last.
-    pub(crate) fn longest_lived(&self, now: Wall) -> Option<&Payload> {
-        self.payloads().filter(|payload| payload.is_live(now)).max_by_key(|payload| Horizon::of(payload))
-    }
-
     /// Returns the expiry that the latest touch has set.
     pub(crate) fn expiry_after_touch(&self) -> Option<Wall> {
         self.payloads().filter(|payload| !payload.is_tombstone()).max_by_key(|payload| payload.written_at)?.expires_at

@@ -303,8 +303,8 @@ const ATTEMPT: FieldSpec = field(
 const INHERIT: FieldSpec = field(
     "Quorate-Inherit",
     ValueFormat::OneOf(&["expiry"]),
-    "`expiry` marks a PUT without a `ttl` as an update. It keeps the key's current expiry, and `expires_at`, which the client \
-     has read, applies only if the node knows no newer one",
+    "`expiry` marks a PUT with a context and no `ttl` as an update of a value that expired at `expires_at`, or never, when \
+     the client read it. The new value keeps the key's current expiry, unless the bucket's `ttl` ends later",
 );
 const TOMBSTONES: FieldSpec = field(
     "Quorate-Tombstones",

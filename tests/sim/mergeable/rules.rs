@@ -166,7 +166,7 @@ fn expired_key_is_not_restarted_without_a_read_at_the_level_of_the_update() {
             time.sleep(2 * SECOND).await;
             let restarted = world.count(third, 100, at(Level::Quorum)).await;
             assert_eq!(restarted.is_err_and(|error| error.outcome == Outcome::NotApplied), bug.is_none());
-            assert_eq!(world.merged_value().await, json!(if bug.is_none() { 11 } else { 110 }));
+            assert_eq!(world.merged_value().await, json!(if bug.is_none() { 11 } else { 111 }));
         });
     }
 }

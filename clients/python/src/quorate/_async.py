@@ -184,7 +184,7 @@ class AsyncBucket(Generic[T]):
         """Replaces the key's siblings with `function(siblings)`, and returns that value.
 
         A concurrent write survives as a sibling. In a linearizable bucket, it makes the function run again instead.
-        The value keeps its metadata and expiry, unless the options, the handle or the bucket set them.
+        The value keeps its metadata and expiry, unless the call or handle sets them. A bucket's TTL can extend it.
         """
         return await self.update_entry(key, lambda current: function(current.values), **options)
 

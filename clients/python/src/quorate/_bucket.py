@@ -50,8 +50,6 @@ class Settings:
     is_cache: bool
     negative_ttl: float
     """The longest time for which a cache records the absence of a key."""
-    has_ttl: bool
-    """Whether a write without a TTL gets the bucket's own."""
     fetched_at: Moment
 
     @classmethod
@@ -73,7 +71,6 @@ class Settings:
             max_clock_drift=drift,
             is_cache=is_cache,
             negative_ttl=negative_ttl,
-            has_ttl=is_cache or bool(body.get("ttl")),
             fetched_at=Moment.now(),
         )
 

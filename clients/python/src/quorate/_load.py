@@ -195,7 +195,7 @@ class Load(Generic[T]):
         near_entry = self._near_entry()
         has_evicted = False
         while True:
-            found = yield from self._observe(self._read())
+            found = yield from self._observe(self._read(self._get))
             self._activity.suspension.record_response()
             if found.cache_status is None and self._bucket.cache.restore:
                 yield from self._start_restore()
@@ -227,15 +227,17 @@ class Load(Generic[T]):
                 return _Bypass()
             has_evicted = True
 
-    def _read(self) -> Plan[_Found[T]]:
+    def _read(self, get: Get) -> Plan[_Found[T]]:
         def decode(body: Document) -> _Found[T]:
             result = wire.decode_read(self._key_b64, body, self._bucket.codec)
             return _Found(result, body["cache_status"], body["lease"], int(body["age"] or 0))
 
-        return self._bucket.send({**self._bucket.encode(self._get), "lease": "acquire"}, decode)
+        return self._bucket.send({**self._bucket.encode(get), "lease": "acquire"}, decode)
 
     def _read_version(self) -> Plan[ReadResult[T]]:
-        return (yield from self._bucket.read((yield from self._bucket.versioned_get(self._key, self._get.options))))
+        """Reads a store. As the read of a load, it gets a context that a put and a delete make outdated."""
+        get = yield from self._bucket.versioned_get(self._key, self._get.options)
+        return (yield from self._read(get)).result
 
     def _confirm_absence(self, entry: Cached, cached_at: float) -> Plan[None]:
         with suppress(RequestError):

@@ -7,7 +7,7 @@ from typing import Generic, TypedDict, TypeVar, Unpack
 import httpx
 
 from . import _wire as wire
-from ._bucket import BucketCore, Settings
+from ._bucket import BucketCore
 from ._codecs import encode_json
 from ._errors import ConditionFailedError, unknown_if_repeat
 from ._explain import decode_explain
@@ -23,7 +23,7 @@ T = TypeVar("T")
 Conditions = Mapping[Key, str | bool]
 """For each key, the ETag that it must have, or whether it must have a value."""
 
-_FIELDS = ("op", "key_b64", "value_b64", "content_type", "meta", "ttl", "expires_at", "increment")
+_FIELDS = ("op", "key_b64", "value_b64", "content_type", "meta", "ttl", "expires_at", "inherit", "increment")
 
 
 class TransactOptions(TypedDict, total=False):
@@ -99,7 +99,7 @@ class BaseTransaction(Generic[T]):
         self._bucket = bucket
         self._reads: dict[str, Entry[T]] = {}
         self._writes: dict[str, Document] = {}
-        self._inherited: dict[str, tuple[Entry[T], Settings]] = {}
+        self._inherited: dict[str, Entry[T]] = {}
 
     def put(self, key: Key, value: T, **options: Unpack[PutOptions]) -> None:
         """Stores a value at the commit. The options are `ttl`, `meta` and `content_type`.
@@ -109,8 +109,7 @@ class BaseTransaction(Generic[T]):
         key_b64 = wire.encode_key(key)
         put = Put(key, value, **options)
         if key_b64 in self._inherited:
-            read, settings = self._inherited[key_b64]
-            put = inherit(put, read, self._bucket, settings)
+            put = inherit(put, self._inherited[key_b64], self._bucket)
         self._writes[key_b64] = _encode(self._bucket, put)
 
     def delete(self, key: Key) -> None:
@@ -125,9 +124,8 @@ class BaseTransaction(Generic[T]):
         if write := self._writes.get(key_b64):
             return self._bucket.codec.decode(wire.from_base64(write["value_b64"])) if write["op"] == "put" else None
         if key_b64 not in self._reads:
-            settings = yield from self._bucket.settings()
             read = self._reads.setdefault(key_b64, (yield from self._bucket.read(Get(key, r="quorum"))))
-            self._inherited[key_b64] = read, settings
+            self._inherited[key_b64] = read
         return self._reads[key_b64].value
 
     def _commit(self, conflicts: int, *, discard_writes: bool = False) -> Plan[bool]:

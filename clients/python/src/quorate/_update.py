@@ -25,11 +25,7 @@ def update(bucket: BucketCore[T], key: Key, function: Callable[[ReadResult[T]], 
         if value is None and not allow_none:
             raise TypeError("the function returned None; return the new value, or pass allow_none=True to store null")
 
-        put = inherit(Put(key, value, context=current.context, **given), current, bucket, settings)
-        # The node may know a newer expiry, and a cache does not show that of its backing bucket.
-        if "expires_at" in put.options or settings.is_cache:
-            put.options["inherit"] = "expiry"
-
+        put = inherit(Put(key, value, context=current.context, **given), current, bucket)
         try:
             yield from bucket.write(put)
             return value

@@ -2,8 +2,6 @@
 //! fails. One that may repeat another attempt, the restart of an expired key and a write that keeps or changes the current
 //! expiry do not, unless they are sloppy.
 
-use std::time::Duration;
-
 use futures_util::future::join;
 
 use crate::dynamo::coordinator::get::ReadContext;
@@ -11,10 +9,10 @@ use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::QuorumWrite;
 use crate::dynamo::coordinator::record_memory::RecordPermit;
 use crate::dynamo::coordinator::restart_retry::RestartRetry;
-use crate::dynamo::coordinator::state::{Coordinator, Inner};
+use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::coordinator::write_memory::WriteMemory;
-use crate::dynamo::peers::Silence;
-use crate::dynamo::replica::{LocalRead, OverwriteCheck};
+use crate::dynamo::peers::Rank;
+use crate::dynamo::replica::{ExpiredValues, LocalRead, OverwriteCheck};
 use crate::kv::{Error, ErrorCode, ReadOptions, RepairMode};
 use crate::platform::env::{Bug, bugs};
 use crate::protocol::causality::mergeable::LONG_AGO;
@@ -98,19 +96,6 @@ pub(super) struct CaughtUp {
     _memory: RecordPermit,
 }
 
-/// Returns the time for which this owner of a key with siblings may have missed the touches of other owners.
-pub(super) fn time_behind(inner: &Inner, located: &ObjectRoute) -> Duration {
-    if located.kind() != BucketKind::Siblings {
-        return Duration::ZERO;
-    }
-    if inner.peers.has_incoming_hints() {
-        return Duration::MAX;
-    }
-
-    let silence = |owner| Silence(&inner.peers).age_of_last_reply(owner).unwrap_or(Duration::MAX);
-    located.stores().filter(|owner| *owner != inner.me).map(silence).max().unwrap_or_default()
-}
-
 impl Coordinator {
     /// Brings the local copy, or a fallback's hint, up to date. For a counter, set or map, an owner also reserves the
     /// memory to rebuild it.
@@ -136,8 +121,7 @@ impl Coordinator {
         };
         // A copy that looks live may have missed a `ttl` that has already passed.
         let is_live = LocalCopy::of(found, self.inner.env.clock.wall()) == LocalCopy::Live;
-        let is_missing = (self.inner.peers.has_incoming_hints() || !is_live)
-            && !self.inner.env.buggify.breaks(bugs::UPDATE_TRUSTS_LOCAL_EXPIRY);
+        let is_missing = self.inner.peers.has_incoming_hints() || !is_live;
         self.fetch_missing(located, write, lookup, is_missing).await.map(|read| CaughtUp { read, _memory: permit })
     }
 
@@ -149,7 +133,7 @@ impl Coordinator {
         lookup: Lookup,
         is_missing: bool,
     ) -> Result<Option<VersionVector>, Error> {
-        let uses_expiry = write.expiry != ExpiryChange::Replace;
+        let uses_expiry = write.expiry != ExpiryChange::Replace && !write.sloppy;
         if !is_missing && !uses_expiry && !lookup.reads() {
             return Ok(None);
         }
@@ -165,16 +149,7 @@ impl Coordinator {
         let (fetched, asked) = join(self.look_up(located, level, write), ask).await;
         let fetched = fetched.and_then(|read| asked.map(|()| read));
 
-        // The update would remove the expired entries permanently, so ask every owner that may have extended the key.
         let restarts_key = is_missing && self.local_copy(located).await == LocalCopy::Expired;
-        if restarts_key {
-            let owners = u8::try_from(located.stores().count()).unwrap_or(u8::MAX);
-            if let Some(r) = (2..=owners).rev().map(Level::Count).find(|r| self.can_read_at(located, *r)) {
-                // Some owners may be slow, and the write's level does not need them.
-                let _ = self.fetch_other_copies(located, r, write).await;
-            }
-        }
-
         let may_repeat = match lookup {
             Lookup::None | Lookup::IfNeeded => false,
             // The read may have failed because a cut has just begun.
@@ -191,6 +166,22 @@ impl Coordinator {
             let detail = format!("could not check the replicas for {subject}, so nothing was written: {cause}");
             self.refuse_for_now(ErrorCode::ReplicasFailed, detail)
         })
+    }
+
+    /// Fetches the touches that this owner has missed, so that a write can drop the values that have really expired.
+    pub(super) async fn check_expired_values(&self, located: &ObjectRoute, write: &QuorumWrite) -> ExpiredValues {
+        // A majority in each region has every touch at a quorum level. Only one at `one` can be elsewhere.
+        let up = self.inner.peers.up();
+        let is_healthy = located.stores().all(|owner| up.rank(owner) == Rank::Healthy);
+        let r = if is_healthy { Level::All } else { Level::EachQuorum };
+
+        let began = self.inner.env.clock.wall();
+        let skips_read = self.inner.env.buggify.breaks(bugs::UPDATE_TRUSTS_LOCAL_EXPIRY);
+        if skips_read || self.can_read_at(located, r) && self.fetch_other_copies(located, r, write).await.is_ok() {
+            ExpiredValues::CheckedAt(began)
+        } else {
+            ExpiredValues::Keep
+        }
     }
 
     /// Reads the key for a write, and returns the context of the result.

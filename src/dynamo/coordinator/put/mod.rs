@@ -6,6 +6,7 @@
 
 mod catch_up;
 mod driver;
+mod first_owner;
 mod replicate;
 mod send;
 mod task;
@@ -17,7 +18,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use self::catch_up::{CaughtUp, Lookup, time_behind};
+use self::catch_up::{CaughtUp, Lookup};
 pub(super) use self::driver::WriteDrivers;
 use self::task::{Acknowledged, WriteTask};
 use super::clock_retry;
@@ -28,7 +29,7 @@ use super::state::{Coordinator, IdempotencyClaim};
 use super::withdrawal::{self, Withdrawal, forward_to_healthy_owner, is_withdrawn};
 use crate::dynamo::cluster::{Fenced, HiddenWrite, LayoutSnapshot, WriteFences};
 use crate::dynamo::peers::{Peers, Rank};
-use crate::dynamo::replica::{LocalWrite, OverwriteCheck, ReplicaError};
+use crate::dynamo::replica::{ExpiredValues, LocalWrite, OverwriteCheck, ReplicaError};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::protocol::causality::mergeable::Command;
 use crate::protocol::causality::{self, Payload, Supersedes, VersionVector};
@@ -104,6 +105,12 @@ impl Coordinator {
         self.check_generation_known(&located, "floor", write.floor.as_ref().map(|floor| floor.generation))?;
         // A write to an emptied generation would be dropped with it, even if acknowledged (I-ACK).
         self.check_generation_known(&located, "context", write.shown_under)?;
+
+        if first_owner::is_needed(&located, write)
+            && let Some(wrote) = Box::pin(first_owner::forward(self, &located, write)).await
+        {
+            return wrote;
+        }
 
         if !self.can_coordinate_write(&located, write) || self.should_force_forward(&located) {
             if write.sloppy {
@@ -275,7 +282,7 @@ impl Coordinator {
         guard: impl Send + 'static,
     ) -> Result<oneshot::Receiver<Result<Acknowledged, Error>>, Error> {
         let partition = located.place.partition;
-        let local = LocalWrite { overwrite_check, ..self.to_local_write(located, &write)? };
+        let local = LocalWrite { overwrite_check: overwrite_check.clone(), ..self.to_local_write(located, &write)? };
         let counting = self.inner.layout_manager.in_flight().begin_quorum(partition);
         let pending = self.inner.replica.queue_write(local).map_err(|fault| self.client_error(&fault))?;
         if write.fallback_for.is_some() {
@@ -294,6 +301,7 @@ impl Coordinator {
             resent: Vec::new(),
             differing: Vec::new(),
             has_read: false,
+            overwrite_check,
         };
         let replication = Box::pin(async move {
             let _guard = guard;
@@ -316,7 +324,7 @@ impl Coordinator {
             replaces,
             first_attempt,
             expiry,
-            behind: if fallback_for.is_some() { Duration::MAX } else { time_behind(&self.inner, located) },
+            expired: if fallback_for.is_some() { ExpiredValues::Keep } else { ExpiredValues::Report },
             ..located.local_write(change, write.deadline(), write.durable > 0)
         })
     }

@@ -16,7 +16,7 @@ use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::replies::{classify_replica_error, votes_needed};
 use crate::dynamo::coordinator::state::time_left;
 use crate::dynamo::coordinator::withdrawal::{Interrupted, Withdrawal};
-use crate::dynamo::replica::{LocalWrite, PendingWrite, ReplicaError, RequestLog, VersionedWrite};
+use crate::dynamo::replica::{ExpiredValues, LocalWrite, PendingWrite, ReplicaError, RequestLog, VersionedWrite};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{BoxFuture, rare_paths};
 use crate::protocol::quorum::{Level, NoVote, PutAction, PutCore};
@@ -58,13 +58,15 @@ impl WriteTask {
             let error = match self.wait_for_version(&mut local_write, &mut alarm).await {
                 None => return,
                 Some(Ok(versioned)) => break versioned,
-                Some(Err(ReplicaError::NeedsLookup)) => match Box::pin(self.queue_after_lookup()).await {
-                    Ok(queued) => {
-                        local_write = queued;
-                        continue;
+                Some(Err(need @ (ReplicaError::NeedsLookup | ReplicaError::NeedsExpiryCheck))) => {
+                    match Box::pin(self.queue_after_read(&need)).await {
+                        Ok(queued) => {
+                            local_write = queued;
+                            continue;
+                        }
+                        Err(error) => error,
                     }
-                    Err(error) => error,
-                },
+                }
                 Some(Err(failure)) => {
                     self.report_if_rejected(&failure);
                     self.coordinator.client_error(&failure)
@@ -111,17 +113,26 @@ impl WriteTask {
         }
     }
 
-    /// Makes up for the lookup that the write has skipped, and queues it again.
-    async fn queue_after_lookup(&mut self) -> Result<PendingWrite, Error> {
-        self.has_read = true;
-        let Self { coordinator, located, write, .. } = &*self;
+    /// Runs the read that the storage thread needs, and queues the write again.
+    async fn queue_after_read(&mut self, need: &ReplicaError) -> Result<PendingWrite, Error> {
+        let Self { coordinator, located, write, has_read, overwrite_check, .. } = self;
+        let (coordinator, located, write) = (&*coordinator, &**located, &*write);
         let withdrawal = Withdrawal { coordinator, located, level: write.w };
-        // After a timeout, version assignment reports the failure.
-        let lookup = Lookup::AtWriteLevel;
-        let caught_up = withdrawal.prepare(coordinator.catch_up(located, write, lookup), write.deadline()).await?;
 
-        let overwrite_check = coordinator.overwrite_check(located, write, lookup, caught_up.and_then(|up| up.read));
-        let local = LocalWrite { overwrite_check, ..coordinator.to_local_write(located, write)? };
+        // After a timeout, version assignment reports the failure.
+        let expired = if matches!(need, ReplicaError::NeedsLookup) {
+            let lookup = Lookup::AtWriteLevel;
+            let caught_up = withdrawal.prepare(coordinator.catch_up(located, write, lookup), write.deadline()).await?;
+            *has_read = true;
+            *overwrite_check = coordinator.overwrite_check(located, write, lookup, caught_up.and_then(|up| up.read));
+            ExpiredValues::Report
+        } else {
+            let check = async { Ok(coordinator.check_expired_values(located, write).await) };
+            withdrawal.prepare(check, write.deadline()).await?.unwrap_or(ExpiredValues::Keep)
+        };
+
+        let overwrite_check = overwrite_check.clone();
+        let local = LocalWrite { overwrite_check, expired, ..coordinator.to_local_write(located, write)? };
         coordinator.inner.replica.queue_write(local).map_err(|fault| coordinator.client_error(&fault))
     }
 

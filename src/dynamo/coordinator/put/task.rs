@@ -10,7 +10,7 @@ use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::operation::{CoordinatedWrite, QuorumWrite};
 use crate::dynamo::coordinator::replies::{check_quorum, quorum_error};
 use crate::dynamo::coordinator::state::{Coordinator, IdempotencyClaim};
-use crate::dynamo::replica::{UnconfirmedVersions, VersionedWrite};
+use crate::dynamo::replica::{OverwriteCheck, UnconfirmedVersions, VersionedWrite};
 use crate::kv::{Counted, Error, ErrorCode, Outcome};
 use crate::protocol::causality::{Dot, ExpiryChange, Object};
 use crate::protocol::quorum::{Explain, NoVote, PutAction, PutCore, PutFailure};
@@ -80,6 +80,8 @@ pub(super) struct WriteTask {
     pub(super) differing: Vec<StoreId>,
     /// Whether the coordinator has first read the key at the write's level.
     pub(super) has_read: bool,
+    /// Kept for a write that is queued again.
+    pub(super) overwrite_check: Option<OverwriteCheck>,
 }
 
 impl WriteTask {

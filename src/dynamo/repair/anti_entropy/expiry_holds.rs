@@ -1,10 +1,9 @@
-//! Compares the partitions in which expired `lww` objects wait to be removed (see `replica::expiry_holds`).
+//! Compares the partitions in which expired objects wait to be removed (see `replica::expiry_holds`).
 
 use std::collections::BTreeSet;
 
 use super::{AntiEntropy, Inner, Scope, other_members, shared_partitions};
 use crate::dynamo::cluster::LayoutSnapshot;
-use crate::protocol::ring::BucketKind;
 use crate::protocol::types::{Bucket, PartitionId};
 
 /// Releases each held partition that this node can compare with all its other owners now, or else those of its buckets
@@ -28,8 +27,7 @@ pub(super) async fn release(worker: &AntiEntropy, snapshot: &LayoutSnapshot) {
             let owners: Vec<_> = layout.owner_stores(bucket, partition).collect();
             owners.contains(&snapshot.me) && !owners.iter().any(|owner| down.contains(owner))
         };
-        let is_lww = |bucket: &&Bucket| layout.settings(bucket).kind() == BucketKind::LastWriteWins;
-        layout.spec().buckets.keys().filter(is_lww).filter(is_reachable).cloned().collect::<Vec<_>>()
+        layout.spec().buckets.keys().filter(is_reachable).cloned().collect::<Vec<_>>()
     };
     partitions.retain(|partition| !incomplete.contains(partition) || !reachable_buckets(*partition).is_empty());
 

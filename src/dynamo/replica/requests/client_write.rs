@@ -1,7 +1,6 @@
 //! Assigns a version to a client's write, as part of a [`Shard`]'s batch.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -17,7 +16,7 @@ use crate::protocol::causality::{
 };
 use crate::protocol::gc::{Epoch, GcState};
 use crate::protocol::types::retry::FirstAttempt;
-use crate::protocol::types::{ActorId, Digest, Mono, Stamp, StoreId, Wall};
+use crate::protocol::types::{ActorId, Digest, Mono, Stamp, StoreId, Wall, whole_millis};
 
 /// A client's write in a shard's queue, which is to get a version (dot) and be stored.
 #[derive(Clone, Debug)]
@@ -44,8 +43,19 @@ pub(crate) struct LocalWrite {
     pub(crate) first_attempt: Option<FirstAttempt>,
     pub(crate) overwrite_check: Option<OverwriteCheck>,
     pub(crate) expiry: ExpiryChange,
-    /// The time for which this replica may have missed touches. A value that expired since then may be live elsewhere.
-    pub(crate) behind: Duration,
+    pub(crate) expired: ExpiredValues,
+}
+
+/// The treatment of the expired values that a write does not replace.
+///
+/// Dropping one also destroys its copies on other replicas, where a touch may have extended it (I-TOUCH).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ExpiredValues {
+    Keep,
+    /// If there are any, the write fails with [`ReplicaError::NeedsExpiryCheck`].
+    Report,
+    /// The local copy has every touch from before this time, so the write drops what had expired by then.
+    CheckedAt(Wall),
 }
 
 impl LocalWrite {
@@ -200,7 +210,16 @@ impl Shard {
             let command = command.map_err(|invalid| ReplicaError::Rejected(invalid.into()))?;
             let stamp = reading.max(minter.floor.next());
             let idempotency_window = rules.idempotency_window + self.drift;
-            let writer = Writer { actor, stamp, now: wall, idempotency_window, first_attempt, below_attempts };
+            let drops_expired_before = self.expired_entries_end(local, write, wall)?;
+            let writer = Writer {
+                actor,
+                stamp,
+                now: wall,
+                idempotency_window,
+                first_attempt,
+                below_attempts,
+                drops_expired_before,
+            };
             return self.apply_update(local, write, &command, writer);
         }
 
@@ -211,6 +230,11 @@ impl Shard {
         let minted = self.apply_change(local, write, actor, wall, reading, floor);
         if minted.dot.stamp == Stamp(u64::MAX) {
             return Err(ReplicaError::EndOfTime);
+        }
+        if self.expired_values(write) == ExpiredValues::Report
+            && minted.object.without_expired(wall, self.drift).is_some()
+        {
+            return Err(ReplicaError::NeedsExpiryCheck);
         }
         // An old context may contain entries that have since been pruned.
         let (object, _) = self.gc_states.strip_collected(place, minted.object, GcState::strip_outgoing);
@@ -321,6 +345,22 @@ impl Shard {
         if time.is_right() { Ok(time.wall) } else { Err(ReplicaError::Barred(WriteBlockReason::ClockDrift)) }
     }
 
+    fn expired_values(&self, write: &LocalWrite) -> ExpiredValues {
+        if self.identity.is_clock_confirmed() { write.expired } else { ExpiredValues::Keep }
+    }
+
+    /// Returns the time before which an update may drop the expired entries of a counter, set or map.
+    fn expired_entries_end(&self, local: &Object, write: &LocalWrite, wall: Wall) -> Result<Wall, ReplicaError> {
+        // Until the drift has passed, an owner with a slower clock can still extend the key.
+        let end_at =
+            |time: Wall| local.expired_entries_end(Wall(time.0.saturating_sub(whole_millis(self.drift))), wall);
+        match self.expired_values(write) {
+            ExpiredValues::Report if end_at(wall).is_some() => Err(ReplicaError::NeedsExpiryCheck),
+            ExpiredValues::CheckedAt(time) => Ok(end_at(time.min(wall)).unwrap_or_default()),
+            ExpiredValues::Keep | ExpiredValues::Report => Ok(Wall::default()),
+        }
+    }
+
     /// Applies a put, delete or touch to `local`, under a new dot with a timestamp above `floor`.
     fn apply_change(
         &self,
@@ -331,10 +371,11 @@ impl Shard {
         reading: Stamp,
         mut floor: Stamp,
     ) -> MintedWrite {
-        // Expired values are invisible to readers, so do not keep them as siblings. That also replaces their touched
-        // copies, so a replica that may lack one waits until it needs the room (I-TOUCH).
-        let margin = if needs_room(local, write) { self.drift } else { self.drift.max(write.behind) };
-        let shed = if self.identity.is_clock_confirmed() { local.without_expired(wall, margin) } else { None };
+        // Expired values are invisible to readers, so do not keep them as siblings.
+        let shed = match self.expired_values(write) {
+            ExpiredValues::CheckedAt(time) => local.without_expired(time.min(wall), self.drift),
+            ExpiredValues::Keep | ExpiredValues::Report => None,
+        };
         let base = shed.as_ref().unwrap_or(local);
 
         let mut change = write.change.clone();
@@ -350,17 +391,10 @@ impl Shard {
             self.gc_states.strip_context(&write.place, context);
         }
 
-        let keeps_expiry = match (write.expiry, &change.supersedes) {
-            (ExpiryChange::Touch, _) => {
-                return causality::touch(base, &change, actor, reading.max(floor.next()), wall, &write.rules);
-            }
-            (ExpiryChange::Keep, _) => true,
-            (ExpiryChange::Refresh, Supersedes::Covered(seen)) => base.context().covers_all(seen),
-            _ => false,
-        };
-        if keeps_expiry && let Some(current) = base.longest_lived(wall) {
-            change.payload.expires_at = current.expires_at;
+        if write.expiry == ExpiryChange::Touch {
+            return causality::touch(base, &change, actor, reading.max(floor.next()), wall, &write.rules);
         }
+        change.payload.expires_at = write.expiry.resolve(local, &change, wall);
         causality::write(base, change, actor, reading, floor, &write.rules)
     }
 }
@@ -381,14 +415,6 @@ fn greatest_stamp_before(local: &Object, write: &LocalWrite) -> Stamp {
 fn must_avoid_lead(local: &Object, LocalWrite { change, rules, .. }: &LocalWrite) -> bool {
     let is_ordered_by_time = rules.last_write_wins || Command::data_type_of(&change.payload).is_some();
     is_ordered_by_time || change.request.is_some() || !local.recent().as_slice().is_empty()
-}
-
-/// Returns whether the write would exceed a limit if it replaced no sibling.
-fn needs_room(local: &Object, write: &LocalWrite) -> bool {
-    let payloads = local.siblings().iter().flat_map(|sibling| &sibling.payloads).chain([&write.change.payload]);
-    let bytes: usize = payloads.filter_map(|payload| payload.value.as_ref()).map(Bytes::len).sum();
-    // The other half is left for the metadata.
-    local.siblings().len() >= write.max_siblings || bytes > write.max_object / 2
 }
 
 /// Rejects a result that exceeds the bucket's limits. A write that replaces all siblings always passes.

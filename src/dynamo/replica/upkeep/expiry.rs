@@ -2,13 +2,13 @@
 //! every node's clock, so no coordination is needed (model: `tests/models/expiry.rs`).
 //!
 //! An object is kept for a further `max_clock_drift` or the idempotency window, whichever is longer, because it holds
-//! the request IDs. In an `lww` bucket it also waits for a comparison (see `expiry_holds`).
+//! the request IDs. It also waits for a comparison (see `expiry_holds`).
 //!
 //! Removal works in whole hours. Merkle leaves are grouped by expiry hour and anti-entropy ignores past hours, so
 //! replicas that remove at different times do not appear to differ. An hour's leaves show whether there is work, and
 //! are deleted after its last object. The due index names the objects (see `census`), and each one's record decides.
 //!
-//! A store under memory pressure waits for neither the hour nor the window; see [`expire_early`].
+//! A store under memory pressure waits for none of these; see [`expire_early`].
 
 use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
@@ -64,7 +64,7 @@ impl<'a> Upkeep<'a> {
 
         let has_passed = |key: &DueKey, kept: u32| key.due.task == Task::Expire && key.due.time < kept.into();
         let is_due = move |key: &DueKey| {
-            let time = holds.expiry_time(partition, key.bucket.as_str().as_bytes(), now);
+            let time = holds.removal_time(partition, &key.bucket, now);
             let is_due = has_passed(key, first_retained_hour(time, grace));
             if !is_due && has_passed(key, kept) {
                 holds.hold(partition, kept);

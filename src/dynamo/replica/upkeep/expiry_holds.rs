@@ -1,9 +1,12 @@
-//! Decides when an expired object of an `lww` bucket may be treated as absent (I-EXPIRE).
+//! Decides when a replica may forget an object that has expired by its own copy.
 //!
-//! Such an object wins by its timestamp, so it can replace a value that its horizon does not cover. If that value is
-//! still on a replica that missed the write, forgetting the object would bring it back. A replica therefore serves and
-//! keeps the object until it has compared the partition with the bucket's other owners. The comparison merges any such
-//! value, which extends the horizon.
+//! The replica keeps the object until it has compared the partition with the bucket's other owners. That merges whatever
+//! it has missed, which extends the horizon:
+//!
+//! - A touch. Without the object, the replica's next write of the key would replace the values that it had coordinated
+//!   itself, unseen (I-TOUCH).
+//! - In an `lww` bucket, a value that the object has replaced by its timestamp alone. Forgetting the object would bring
+//!   that back, so the replica also serves it until then (I-EXPIRE).
 
 use std::collections::BTreeMap;
 
@@ -34,20 +37,23 @@ impl ExpiryHolds {
         }
     }
 
-    /// Returns the time by which the replica decides whether an object of this bucket is past its horizon.
+    /// Returns the time by which reads decide whether an object of this bucket is past its horizon.
     pub(in crate::dynamo::replica) fn expiry_time(&self, partition: PartitionId, bucket: &[u8], now: Wall) -> Wall {
         let bucket = std::str::from_utf8(bucket).ok().and_then(|name| Bucket::new(name).ok());
-        let state = self.0.lock();
-        match state.layout.as_ref().zip(bucket) {
-            Some((layout, bucket)) if layout.settings(&bucket).kind() == BucketKind::LastWriteWins => {
-                let own = state.bucket_compared_at.get(&(partition, bucket));
-                now.min(state.compared_at.get(&partition).max(own).copied().unwrap_or_default())
-            }
-            _ => now,
-        }
+        bucket.filter(|bucket| self.applies_to(bucket)).map_or(now, |bucket| self.removal_time(partition, &bucket, now))
     }
 
-    /// Returns whether the expired objects of this bucket wait for a comparison.
+    /// Returns the time by which the replica decides whether to remove an object of this bucket.
+    pub(super) fn removal_time(&self, partition: PartitionId, bucket: &Bucket, now: Wall) -> Wall {
+        let state = self.0.lock();
+        if state.layout.is_none() {
+            return now;
+        }
+        let own = state.bucket_compared_at.get(&(partition, bucket.clone()));
+        now.min(state.compared_at.get(&partition).max(own).copied().unwrap_or_default())
+    }
+
+    /// Returns whether the expired objects of this bucket wait for a comparison even in reads, and under memory pressure.
     pub(super) fn applies_to(&self, bucket: &Bucket) -> bool {
         self.0.lock().layout.as_ref().is_none_or(|layout| layout.settings(bucket).kind() == BucketKind::LastWriteWins)
     }

@@ -55,6 +55,9 @@ pub(crate) struct Writer {
     pub(crate) first_attempt: Option<FirstAttempt>,
     /// A timestamp below that of any such attempt.
     pub(crate) below_attempts: Stamp,
+    /// Expired entries are dropped only if they were written before this time. The others stay hidden, and count again if
+    /// another replica turns out to have extended their lifetime (I-TOUCH).
+    pub(crate) drops_expired_before: Wall,
 }
 
 /// The result of an update that was not rejected.
@@ -162,7 +165,12 @@ impl Command {
             edit.state.fold(&fold.retired, edit.next_stamp, writer.idempotency_window);
         }
 
-        let began = previous.map_or(writer.now, |lifetime| lifetime.began.min(writer.now));
+        // The expired entries that remain must be older than the lifetime, whatever their writers' clocks showed.
+        let expired = edit.state.entries.iter().filter(|stored| !edit.state.is_current(stored));
+        let now = expired.map(|stored| stored.written_at + Duration::from_millis(1)).fold(writer.now, Wall::max);
+        edit.writer.now = now;
+
+        let began = previous.map_or(now, |lifetime| lifetime.began.min(now));
         let expiry_set = if self.keeps_expiry { Stamp(0) } else { next_stamp };
         let mut lifetime = match edit.state.inherited {
             Some(inherited) if self.keeps_expiry => Lifetime { began, ..inherited },
@@ -175,7 +183,7 @@ impl Command {
         }
         edit.increment(self)?;
 
-        let entries = edit.state.entries.len();
+        let is_empty = edit.state.current_entries().next().is_none();
         if let Some(max_names) = max_names {
             let names = edit.state.count_names();
             if names > max_names {
@@ -189,7 +197,7 @@ impl Command {
             }
         }
         let stays_absent = was_deleted && (self.deletes_if_empty || self.update.removes());
-        if entries == 0 && (stays_absent || self.deletes_if_empty && self.update.removes()) {
+        if is_empty && (stays_absent || self.deletes_if_empty && self.update.removes()) {
             lifetime.expires_at = Some(LONG_AGO);
         }
         Ok(Applied::Written(edit.finish(local, self, lifetime)))
@@ -207,7 +215,7 @@ struct Edit<'a> {
 }
 
 impl<'a> Edit<'a> {
-    /// Drops the entries that the update removes or replaces, and those that have expired.
+    /// Drops the entries that the update removes or replaces, and the expired ones that the writer may drop.
     fn remove(&mut self, update: &Update, covered: &VersionVector) -> Result<(), Rejection> {
         let read_at = covered.greatest_stamp().unwrap_or_default().wall();
         let mut kept = Vec::with_capacity(self.state.entries.len() + 1);
@@ -215,10 +223,13 @@ impl<'a> Edit<'a> {
             let Stored { dot, entry, .. } = stored;
             let name = entry.name();
             let is_replaced = update.add.contains(name) || update.set.contains_key(name);
+            let is_removed = is_replaced || update.clear || update.remove.contains(name);
             let removed_through = match entry {
-                _ if !self.state.is_current(&stored) => Some(dot.stamp),
+                _ if !self.state.is_current(&stored) => {
+                    (is_removed || stored.written_at < self.writer.drops_expired_before).then_some(dot.stamp)
+                }
                 Entry::Member(_) | Entry::Field { .. } if is_replaced => Some(dot.stamp),
-                _ if is_replaced || update.clear || update.remove.contains(name) => {
+                _ if is_removed => {
                     if self.state.horizon_of(&stored).is_some_and(|horizon| read_at < horizon) {
                         return Err(Rejection::ContextOutdated);
                     }
@@ -287,13 +298,15 @@ impl<'a> Edit<'a> {
             }
 
             let is_own_share = |stored: &Stored<'_>| {
-                stored.dot.actor == actor && matches!(stored.entry, Entry::Share { name: own, .. } if own == name)
+                stored.dot.actor == actor
+                    && matches!(stored.entry, Entry::Share { name: own, .. } if own == name)
+                    && self.state.is_current(stored)
             };
+            let own = self.state.entries.iter().position(is_own_share).map(|at| self.state.entries.remove(at));
             if self.writer.first_attempt.is_some() {
                 self.next_stamp = stamp_of_retry(self.next_stamp);
             }
 
-            let own = self.state.entries.iter().position(is_own_share).map(|at| self.state.entries.remove(at));
             let (first, previous, total) = match own {
                 Some(Stored { dot, entry: Entry::Share { first, total, .. }, .. }) => (first, dot.stamp, total),
                 _ => (self.next_stamp, self.next_stamp, 0),

@@ -106,6 +106,11 @@ impl Head {
         Payload { value: Some(out.into()), content_type: None, meta, written_at, expires_at }
     }
 
+    /// Decodes only [`Head::began`].
+    pub(super) fn began(payload: &Payload) -> Result<Wall, RecordError> {
+        Input(payload.value.as_deref().unwrap_or_default()).int().map(Wall)
+    }
+
     pub(super) fn decode(payload: &Payload) -> Result<Self, RecordError> {
         let mut input = Input(payload.value.as_deref().unwrap_or_default());
         Ok(Self { began: Wall(input.int()?), expiry_set: Stamp(input.int()?), ledger: Ledger::decode(&mut input)? })

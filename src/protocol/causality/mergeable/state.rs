@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::DataType;
 use super::entry::{Entry, Head, LONG_AGO};
 use super::ledger::Ledger;
-use crate::protocol::causality::{Dot, Object, RecordError};
+use crate::protocol::causality::{Dot, Object, Payload, RecordError};
 use crate::protocol::types::{ActorId, Stamp, Wall};
 
 /// An object's entries and merged heads at one time.
@@ -127,7 +127,7 @@ impl<'a> State<'a> {
         self.lifetime.is_some_and(|lifetime| stored.written_at >= lifetime.began)
     }
 
-    fn current_entries(&self) -> impl Iterator<Item = &Stored<'a>> {
+    pub(super) fn current_entries(&self) -> impl Iterator<Item = &Stored<'a>> {
         self.entries.iter().filter(|stored| self.is_current(stored))
     }
 
@@ -179,6 +179,24 @@ impl<'a> State<'a> {
 }
 
 impl Object {
+    /// Returns a time that separates the entries which had expired at `until` from the others, if there are any.
+    pub(crate) fn expired_entries_end(&self, until: Wall, now: Wall) -> Option<Wall> {
+        let lifetime = |head: &Payload| {
+            Some(Lifetime { began: Head::began(head).ok()?, expires_at: head.expires_at, expiry_set: Stamp(0) })
+        };
+        let is_head = |payload: &&Payload| payload.head_type().is_some();
+        let lifetimes: Vec<_> = self.payloads().filter(is_head).filter_map(lifetime).collect();
+        let last = *lifetimes.iter().max_by_key(|lifetime| lifetime.end())?;
+
+        let end = match current_lifetime(lifetimes, now) {
+            Some(current) => Some(current.began).filter(|began| *began <= until)?,
+            None if last.end() <= until => Wall(u64::MAX),
+            // Otherwise a key that starts again more often than that would never lose an entry.
+            None => last.began,
+        };
+        self.payloads().any(|payload| payload.written_at < end && !is_head(&payload)).then_some(end)
+    }
+
     /// Returns whether an update that missed a delete or the most recently set expiry would keep a counter, set or map
     /// beyond it.
     pub(crate) fn outlives_its_expiry(&self, now: Wall) -> bool {

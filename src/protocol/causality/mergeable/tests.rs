@@ -80,6 +80,7 @@ impl Replica {
             idempotency_window,
             first_attempt: None,
             below_attempts: Stamp(0),
+            drops_expired_before: Wall(u64::MAX),
         };
         match Command::of(&write.payload).unwrap()?.apply(&self.object, &write, writer)? {
             Applied::Written(minted) => self.object = decode_object(encode_object(&minted.object))?,
