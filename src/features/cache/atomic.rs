@@ -149,6 +149,7 @@ impl Cache {
         }
         let _writing = self.stop.track_write();
         let required = Required::new(target, level)?;
+        let required = if stays_in_region(operation) { required.only_in(&target.bucket.region) } else { required };
         self.peers.clock().settled(deadline.since(self.env.clock.now())).await;
         // A blind write needs only a higher version than the other owners' copies of a key that is missing here.
         let skips_owners = matches!(&operation.action, Action::Redis(program) if program.only_overwrites())
@@ -205,8 +206,7 @@ impl Cache {
         timeout: Duration,
         apply: impl FnOnce(Option<&Entry>, Version, &mut Option<Lock>, Wall) -> Result<(Change, Bytes), Rejection>,
     ) -> Result<(Applied, Option<Delivery>), Error> {
-        let stripe = &self.operation_locks[target.token.0 as usize % self.operation_locks.len()];
-        let _one_at_a_time = stripe.lock();
+        let _one_at_a_time = self.lock_operations(target);
         let now = self.env.clock.now();
         let time = self.peers.clock().now();
         let wall = time.estimate();
@@ -217,6 +217,7 @@ impl Cache {
         let current = if is_fresh { entry_of(record) } else { None };
         let current = current.filter(|entry| !entry.is_expired(time.earliest()));
         let unchanged = |output| result_of(output, record, current.as_ref());
+        let base = record.base_of_successor();
 
         let request = request_hash(operation);
         match request.and_then(|request| record.requests.iter().position(|known| *known == request)) {
@@ -267,8 +268,13 @@ impl Cache {
                 let needs_marker = stored.is_none() && self.handoff.is_expected(&target.bucket) && may_write(operation);
                 let delivery = if needs_marker {
                     let version = self.contacts.tick();
-                    let marker =
-                        CacheRecord { version, written: version, requests: vec![NO_REQUEST], ..CacheRecord::default() };
+                    let marker = CacheRecord {
+                        version,
+                        written: version,
+                        base,
+                        requests: vec![NO_REQUEST],
+                        ..CacheRecord::default()
+                    };
                     Some(self.deliver(target, &marker, target.bucket.all_owners(target.partition), timeout))
                 } else {
                     None
@@ -282,9 +288,14 @@ impl Cache {
         let others = sharing.iter().filter_map(|other| request_hash(other)).chain(earlier);
         let requests = std::iter::once(request.unwrap_or(NO_REQUEST)).chain(others).take(MAX_REQUESTS).collect();
         let value = entry.clone().map(|entry| record_for(&target.bucket, entry, wall)).unwrap_or_default();
-        let change = CacheRecord { version, written: version, requests, ..value };
+        let change = CacheRecord { version, written: version, base, requests, ..value };
         self.table.check_size(target, &change)?;
-        let delivery = self.deliver(target, &change, target.bucket.all_owners(target.partition), timeout);
+
+        let delivery = if stays_in_region(operation) {
+            self.deliver(target, &change, self.local_owners(target), timeout)
+        } else {
+            self.deliver(target, &change, target.bucket.all_owners(target.partition), timeout)
+        };
         Ok((result_of(Ok(output), &change, entry.as_ref()), Some(delivery)))
     }
 }
@@ -300,6 +311,11 @@ fn is_collection(record: &CacheRecord) -> bool {
     const MIN_BYTES: usize = 2 << 10;
     record.value.as_ref().is_some_and(|value| value.len() >= MIN_BYTES)
         && ValueType::of(record.content_type.as_deref()) != ValueType::String
+}
+
+/// Each region counts and renews for itself. An invalidation would reset the other regions' counters, and end their sessions.
+const fn stays_in_region(operation: &Operation) -> bool {
+    matches!(operation.action, Action::Increment(..) | Action::Touch(_))
 }
 
 fn may_write(operation: &Operation) -> bool {

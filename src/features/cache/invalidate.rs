@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::catalog::Target;
 use super::contact::CONTACT_TIME;
-use super::messages::{CacheRecord, Invalidate, store_to_wire};
+use super::messages::{CacheRecord, Invalidate, Receipt, store_to_wire};
 use super::state::Cache;
 use super::table::ChangeFrom;
 use crate::kv::{Error, ErrorCode, Outcome};
@@ -29,8 +29,19 @@ pub(super) fn owner_wait(timeout: Duration) -> Duration {
 /// A change on its way to a key's owners. Delivery continues if this is dropped.
 pub(super) struct Delivery {
     pub(super) confirmed: BTreeSet<StoreId>,
+    /// Whether an owner has the result of an operation that ran without this change, and outranks it.
+    pub(super) is_overtaken: bool,
     marker: CacheRecord,
-    pending: Vec<(StoreId, oneshot::Receiver<()>)>,
+    pending: Vec<(StoreId, oneshot::Receiver<Receipt>)>,
+}
+
+impl Delivery {
+    fn record(&mut self, owner: StoreId, receipt: Receipt) {
+        self.is_overtaken |= receipt == Receipt::Overtaken;
+        if receipt != Receipt::NotKept {
+            self.confirmed.insert(owner);
+        }
+    }
 }
 
 /// The owners that must confirm a write: `needed` of each group.
@@ -74,6 +85,11 @@ impl Required {
         }
     }
 
+    pub(super) fn only_in(mut self, region: &str) -> Self {
+        self.0.retain(|group| group.region == region);
+        self
+    }
+
     pub(super) fn in_region(&self, region: &str) -> u32 {
         let group = self.0.iter().find(|group| group.region == region);
         group.and_then(|group| group.needed.try_into().ok()).unwrap_or(0)
@@ -106,12 +122,15 @@ impl Cache {
             self.record_miss(target, change, *owner);
         }
         let missed_by: Vec<_> = unreachable.into_iter().map(store_to_wire).collect();
-        let mut delivery = Delivery { confirmed: BTreeSet::new(), marker: change.to_marker(), pending: Vec::new() };
+        let mut delivery = Delivery {
+            confirmed: BTreeSet::new(),
+            is_overtaken: false,
+            marker: change.to_marker(),
+            pending: Vec::new(),
+        };
         for owner in reachable {
             if owner == self.me {
-                if self.apply(target, change.clone(), ChangeFrom::ThisRegion) {
-                    delivery.confirmed.insert(owner);
-                }
+                delivery.record(owner, self.apply(target, change.clone(), ChangeFrom::ThisRegion));
                 continue;
             }
             let is_local = self.local_owners(target).any(|local| local == owner);
@@ -136,10 +155,8 @@ impl Cache {
                     Ok(reply) => reply,
                     Err(_) => call.await,
                 };
-                if reply.is_ok_and(|kept| kept > 0) {
-                    // The writer may not be waiting.
-                    let _ = confirm.send(());
-                }
+                // The writer may not be waiting.
+                let _ = confirm.send(reply.map_or(Receipt::NotKept, Receipt::from_wire));
             });
         }
         delivery
@@ -160,8 +177,11 @@ impl Cache {
         if self.env.buggify.breaks(bugs::CACHE_WRITE_SKIPS_WAIT) {
             optional.clear();
         }
-        let mut replies: FuturesUnordered<_> =
-            delivery.pending.drain(..).map(|(owner, reply)| async move { (owner, reply.await.is_ok()) }).collect();
+        let mut replies: FuturesUnordered<_> = delivery
+            .pending
+            .drain(..)
+            .map(|(owner, reply)| async move { (owner, reply.await.unwrap_or(Receipt::NotKept)) })
+            .collect();
         loop {
             let shortfall = required.shortfall(|owner| delivery.confirmed.contains(&owner));
             // Without any confirmation, a slow owner may be the only one that can keep the write.
@@ -171,8 +191,7 @@ impl Cache {
                 return Ok(());
             }
             let until = if shortfall.is_some() { deadline } else { optional_deadline };
-            let Ok(Some((owner, has_confirmed))) =
-                self.env.timeout(until.since(self.env.clock.now()), replies.next()).await
+            let Ok(Some((owner, receipt))) = self.env.timeout(until.since(self.env.clock.now()), replies.next()).await
             else {
                 // Counted before the client is answered, so that its next read through this node carries the count.
                 optional.into_iter().for_each(|owner| self.record_miss(target, &delivery.marker, owner));
@@ -185,20 +204,18 @@ impl Cache {
                 return Ok(());
             };
             optional.remove(&owner);
-            if has_confirmed {
-                delivery.confirmed.insert(owner);
-            }
+            delivery.record(owner, receipt);
         }
     }
 
-    /// Applies a change from a peer. Returns whether this node now has that change or a newer one.
+    /// Applies a change from a peer.
     pub(super) fn receive(
         &self,
         target: &Target,
         change: CacheRecord,
         missed_by: &[Vec<u8>],
         from: ChangeFrom,
-    ) -> bool {
+    ) -> Receipt {
         // The sender may die, or stay cut off from these owners, before it reports the miss.
         if !self.env.buggify.breaks(bugs::CACHE_MISS_STAYS_WITH_WRITER) {
             let owners = missed_by.iter().filter_map(|owner| StoreId::from_slice(owner));
@@ -207,20 +224,24 @@ impl Cache {
         self.apply(target, change, from)
     }
 
-    fn apply(&self, target: &Target, change: CacheRecord, from: ChangeFrom) -> bool {
+    fn apply(&self, target: &Target, change: CacheRecord, from: ChangeFrom) -> Receipt {
         self.contacts.observe_clock(change.version);
         self.metrics.cache.invalidations.inc();
         let now = self.env.clock.now();
         if target.bucket.backing().is_none() {
             self.handoff.update_log(&target.bucket, Some(target.token), now);
-            let is_kept = self.table.apply(target, change, from, now);
+            let receipt = {
+                // An operation delivers its own result with the lock held.
+                let _no_operation = (change.base == 0).then(|| self.lock_operations(target));
+                self.table.apply(target, change, from, now)
+            };
             self.report_change(target);
-            return is_kept;
+            return receipt;
         }
         self.table.invalidate(target, now, |entry| self.next_marker(target, entry, change));
         // Also if the entry has the change already, because the load that fetched it may have reported nothing.
         self.report_change(target);
-        true
+        Receipt::Kept
     }
 
     fn record_miss(&self, target: &Target, change: &CacheRecord, owner: StoreId) {

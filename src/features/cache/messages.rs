@@ -103,12 +103,25 @@ pub(crate) struct CacheRecord {
     /// Whether an atomic operation stored the value without an expiry, so that `ttl_ms` is only the bucket's limit.
     #[prost(bool, tag = "15")]
     pub(crate) has_implicit_ttl: bool,
+    /// For the result of an atomic operation, the version of the last other record from which it descends. Otherwise zero.
+    #[prost(uint64, tag = "16")]
+    pub(crate) base: u64,
 }
 
 impl CacheRecord {
     /// Returns whether this is a marker: a record that is never served, and only rules out older ones.
     pub(crate) fn is_marker(&self) -> bool {
         self.value.is_none() && self.ttl_ms == 0
+    }
+
+    /// Returns the `base` of an operation's result that replaces this record.
+    pub(crate) fn base_of_successor(&self) -> u64 {
+        if self.base != 0 { self.base } else { self.version.max(1) }
+    }
+
+    /// Returns whether this is the result of operations that ran without the plain write `change`, and outranks it.
+    pub(crate) fn has_overtaken(&self, change: &Self) -> bool {
+        change.base == 0 && self.base != 0 && self.base < change.version && change.version <= self.version
     }
 
     /// Returns a marker with this record's history.
@@ -343,8 +356,42 @@ pub(crate) struct Invalidate {
 
 impl Extension for Invalidate {
     const NAME: &'static str = "cache.invalidate";
-    /// Number of owners that confirmed.
+    /// A [`Receipt`].
     type Reply = u32;
+}
+
+/// An owner's reply to a change. Release 0.8.0 takes any but `NotKept` for `Kept`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Enumeration)]
+#[repr(i32)]
+pub(crate) enum Receipt {
+    NotKept = 0,
+    /// The owner has the change, or a later one.
+    Kept = 1,
+    /// It has the result of an operation that [has overtaken](CacheRecord::has_overtaken) the change.
+    Overtaken = 2,
+}
+
+impl Receipt {
+    pub(crate) fn from_wire(reply: u32) -> Self {
+        Self::try_from(reply.cast_signed()).unwrap_or(Self::NotKept)
+    }
+}
+
+/// A plain write that the key's first owner is to apply after its operations. It must be delivered at most once.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ReorderWrite {
+    #[prost(message, required, tag = "1")]
+    pub(crate) key: CacheKey,
+    #[prost(message, required, tag = "2")]
+    pub(crate) change: CacheRecord,
+    #[prost(string, tag = "3")]
+    pub(crate) level: String,
+}
+
+impl Extension for ReorderWrite {
+    const NAME: &'static str = forwarded_writes::CACHE_REORDER;
+    /// Whether the write has met its level.
+    type Reply = bool;
 }
 
 /// Requests the receiver's first `limit` keys that start with `prefix` and sort after `after`.

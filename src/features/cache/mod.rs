@@ -27,6 +27,7 @@ mod options;
 mod origin;
 mod read;
 mod redeliver;
+mod reorder;
 mod revalidate;
 mod service;
 mod settings;

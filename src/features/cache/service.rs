@@ -11,7 +11,8 @@ use super::catalog::Target;
 use super::handoff::{self, Handoff};
 use super::invalidate::Required;
 use super::messages::{
-    CacheKey, CacheRecord, Invalidate, Lookup, LookupReply, Ping, Probe, ProbeReply, Status, UpdateLease, store_to_wire,
+    CacheKey, CacheRecord, Invalidate, Lookup, LookupReply, Ping, Probe, ProbeReply, Receipt, Status, UpdateLease,
+    store_to_wire,
 };
 use super::state::{Cache, PEER_TIMEOUT};
 use super::table::ChangeFrom;
@@ -33,6 +34,7 @@ impl Cache {
         self.peers.register(Arc::clone(self), Self::handle_probe);
         self.peers.register(Arc::clone(self), Self::handle_operation);
         self.peers.register(Arc::clone(self), Self::handle_relay);
+        self.peers.register(Arc::clone(self), Self::handle_reorder);
         self.peers.register(Arc::clone(self), Self::handle_list);
         handoff::serve(self);
         let (queue, changes) = mpsc::channel(MAX_ANNOUNCEMENTS);
@@ -118,14 +120,16 @@ impl Cache {
             None => caller.hello.region == target.bucket.region && self.peers.guests().contains(caller.hello.store),
         };
         let from = if is_local { ChangeFrom::ThisRegion } else { ChangeFrom::OtherRegion };
-        let is_kept = self.receive(&target, change.clone(), &message.missed_by, from) && is_same_bucket;
+        let receipt = self.receive(&target, change.clone(), &message.missed_by, from);
+        let is_kept = receipt != Receipt::NotKept && is_same_bucket;
+
         // The sender may have new owners, to which this node must pass on the changes of senders that are behind.
         self.layouts.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
         let has_moved = target.bucket.moves.of(target.partition) > caller.newest_layout;
         // A former owner may have handed off the entry that this change replaces.
         let must_pass_on = has_moved && (is_kept || is_same_bucket && Handoff::applies_to(&target.bucket));
         let has_reached_owners = !must_pass_on || Box::pin(self.pass_on(&target, change, caller.budget / 2)).await;
-        u32::from(is_kept && has_reached_owners)
+        (if is_kept && has_reached_owners { receipt } else { Receipt::NotKept }) as u32
     }
 
     /// Delivers a change from a sender with an older layout to this region's owners. Returns whether all have it.

@@ -55,8 +55,7 @@ pub(crate) struct Cache {
     missed_writes: Mutex<MissedWrites>,
     pub(super) unconfirmed: UnconfirmedWrites,
     pub(super) forwarded_reads: Semaphore,
-    /// Orders the atomic operations on the keys of one stripe.
-    pub(super) operation_locks: [Mutex<()>; 256],
+    operation_locks: [Mutex<()>; 256],
     pub(super) shared_runs: super::shared_runs::SharedRuns,
     pub(super) transactions: super::locks::TransactionState,
     pub(super) host: Arc<OnceLock<Box<dyn CacheHost>>>,
@@ -199,6 +198,11 @@ impl Cache {
     /// Returns whether requests wait for an owner that their level does not require.
     pub(super) fn is_awaited(&self, owner: StoreId) -> bool {
         owner == self.me || !self.peers.up().reports_slow_process(owner)
+    }
+
+    /// Keeps other writes from coming between an atomic operation's read of the key and its result.
+    pub(super) fn lock_operations(&self, target: &Target) -> MutexGuard<'_, ()> {
+        self.operation_locks[target.token.0 as usize % self.operation_locks.len()].lock()
     }
 
     pub(super) fn missed_writes(&self) -> MutexGuard<'_, MissedWrites> {

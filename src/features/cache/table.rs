@@ -9,7 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use super::catalog::{CacheBucket, Source, Target};
 use super::entry::Entry;
 use super::memory::{self, KeyRef, Memory, OwnedKey};
-use super::messages::{CacheRecord, LookupOutcome};
+use super::messages::{CacheRecord, LookupOutcome, Receipt};
 use super::suspicion::Suspicion;
 use super::write::NO_REQUEST;
 use crate::dynamo::replica::{KeyMemory, LoggedRequest, RequestLog};
@@ -302,8 +302,8 @@ impl Table {
         Some(Finished { supersedes, moved })
     }
 
-    /// Applies a write in a bucket without a backing bucket. Returns whether this node has it or a newer one.
-    pub(super) fn apply(&self, target: &Target, mut change: CacheRecord, from: ChangeFrom, now: Mono) -> bool {
+    /// Applies a write in a bucket without a backing bucket.
+    pub(super) fn apply(&self, target: &Target, mut change: CacheRecord, from: ChangeFrom, now: Mono) -> Receipt {
         let mut stripe = self.lock(target);
         let validated = change.version;
         if from == ChangeFrom::OtherRegion
@@ -318,7 +318,12 @@ impl Table {
                 .extend(current.requests.iter().filter(|id| !change.requests.contains(id)).collect::<Vec<_>>());
             change.requests.truncate(MAX_REQUESTS);
         }
-        self.set_if_newer(&mut stripe, target, change, validated, now)
+
+        if from == ChangeFrom::ThisRegion && self.peek(target).is_some_and(|entry| entry.record.has_overtaken(&change))
+        {
+            return Receipt::Overtaken;
+        }
+        if self.set_if_newer(&mut stripe, target, change, validated, now) { Receipt::Kept } else { Receipt::NotKept }
     }
 
     /// Stores a record from a revalidation, unless the entry is as new. Returns the entry if it has that record.

@@ -1,7 +1,7 @@
 //! Puts and deletes in a cache bucket that has no backing bucket.
 //!
 //! The coordinator first probes the region's owners, so that its version exceeds theirs and a retry is recognized
-//! before any owner applies it. It then delivers the change to every owner.
+//! before any owner applies it. It then delivers the change to every owner. `reorder` handles a race with an atomic operation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,6 +79,10 @@ impl Cache {
         let deadline = began + options.timeout;
         let redelivery = Redelivery { cache: self, change: &change, level: options.w, optional_deadline, deadline };
         redelivery.confirm(&mut target, &mut delivery).await?;
+        // A replay delivers a record that the first owner may have applied long ago.
+        if delivery.is_overtaken && !replayed {
+            Box::pin(self.reorder(&target, change.clone(), options.w, deadline)).await?;
+        }
         if delivery.confirmed.is_empty() && !self.env.buggify.breaks(bugs::CACHE_FORGETS_MISSED_WRITES) {
             Box::pin(self.record_unconfirmed(&target, change.written, deadline)).await?;
         }

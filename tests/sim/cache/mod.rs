@@ -2,6 +2,7 @@
 
 mod atomic;
 mod backed;
+mod order;
 mod random;
 mod rules;
 mod scope;

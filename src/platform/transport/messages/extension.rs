@@ -29,8 +29,17 @@ pub(crate) mod forwarded_writes {
     pub(crate) const ATOMIC_STEPS: &str = "atomic.steps";
     pub(crate) const CACHE_OPERATION: &str = "cache.operation";
     pub(crate) const CACHE_RELAY: &str = "cache.relay";
-    pub(crate) const ALL: [&str; 7] =
-        [EXPIRING_WRITE, RETRIED_WRITE, EXTENDED_WRITE, ATOMIC_OPERATION, ATOMIC_STEPS, CACHE_OPERATION, CACHE_RELAY];
+    pub(crate) const CACHE_REORDER: &str = "cache.reorder";
+    pub(crate) const ALL: [&str; 8] = [
+        EXPIRING_WRITE,
+        RETRIED_WRITE,
+        EXTENDED_WRITE,
+        ATOMIC_OPERATION,
+        ATOMIC_STEPS,
+        CACHE_OPERATION,
+        CACHE_RELAY,
+        CACHE_REORDER,
+    ];
 }
 
 pub(crate) fn encode_request<M: Extension>(message: &M) -> RequestBody {
