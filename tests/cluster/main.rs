@@ -28,6 +28,7 @@ mod embedding;
 mod feed_mirror;
 mod fleet;
 mod hints;
+mod host_program;
 #[cfg(feature = "rocksdb")]
 mod large_stores;
 #[cfg(all(feature = "cli", feature = "rocksdb", target_os = "linux"))]

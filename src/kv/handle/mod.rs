@@ -130,7 +130,7 @@ impl<C: Codec> BucketHandle<C> {
     /// Returns the key's value, or [`HandleError::Conflict`] if concurrent writes left different ones. A value
     /// concurrent with a delete is returned, and [`entry`](Self::entry) shows that delete.
     pub async fn get(&self, key: &str) -> Result<Option<C::Item>, HandleError> {
-        let bytes = match self.local_hit(key) {
+        let bytes = match self.local_hit(key).await {
             Some(bytes) => Some(bytes),
             None => sole_value(key, Box::pin(self.read(key)).await?)?,
         };
@@ -156,7 +156,7 @@ impl<C: Codec> BucketHandle<C> {
         key: &str,
         loader: impl Future<Output = Result<Option<C::Item>, E>>,
     ) -> Result<Option<C::Item>, HandleError> {
-        if let Some(item) = self.local_hit(key).and_then(|bytes| C::decode(bytes).ok()) {
+        if let Some(item) = self.local_hit(key).await.and_then(|bytes| C::decode(bytes).ok()) {
             return Ok(Some(item));
         }
         let loader = async { loader.await.map_err(Into::into) };
@@ -309,7 +309,9 @@ impl<C> BucketHandle<C> {
     }
 
     /// Looks the key up in this process: in the near cache, or else in an embedded node's cache bucket.
-    fn local_hit(&self, key: &str) -> Option<Bytes> {
+    async fn local_hit(&self, key: &str) -> Option<Bytes> {
+        // A loop of hits would otherwise keep the invalidations on its thread from ever running.
+        tokio::task::coop::consume_budget().await;
         match self.readable_near_cache() {
             Some(near) => near.hit(&self.bucket, key.as_bytes()),
             None => self.kv.as_cache()?.local_hit(&self.bucket, key.as_bytes()),

@@ -491,6 +491,7 @@ impl Builder {
         }
 
         let mut env = self.env.unwrap_or_else(Env::real);
+        env.tasks.use_current_runtime();
         let clock = Arc::new(SkewedClock::new(Arc::clone(&env.clock)));
         if self.host.is_some() {
             env.clock = Arc::clone(&clock) as Arc<dyn Clock>;

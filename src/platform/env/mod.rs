@@ -111,6 +111,8 @@ pub struct Tasks {
     parent_stopping: Arc<AtomicBool>,
     /// Span that identifies the node in logs. Disabled if the process runs only one node.
     span: Span,
+    /// The runtime of the tasks, if that is not the caller's.
+    runtime: Option<tokio::runtime::Handle>,
 }
 
 impl Default for Tasks {
@@ -125,7 +127,19 @@ impl Tasks {
     pub fn in_span(span: Span) -> Self {
         let stopping = Arc::default();
         let parent_stopping = Arc::clone(&stopping);
-        Self { tracker: TaskTracker::default(), stop: CancellationToken::default(), stopping, parent_stopping, span }
+        Self {
+            tracker: TaskTracker::default(),
+            stop: CancellationToken::default(),
+            stopping,
+            parent_stopping,
+            span,
+            runtime: None,
+        }
+    }
+
+    /// Keeps all later tasks on the current runtime. A caller's own may end while the node still needs them.
+    pub(crate) fn use_current_runtime(&mut self) {
+        self.runtime = tokio::runtime::Handle::try_current().ok();
     }
 
     /// Creates a set that is cancelled with this one, and can also be stopped alone. It cannot have children itself.
@@ -133,6 +147,7 @@ impl Tasks {
         Self {
             stop: self.stop.child_token(),
             parent_stopping: Arc::clone(&self.stopping),
+            runtime: self.runtime.clone(),
             ..Self::in_span(self.span.clone())
         }
     }
@@ -175,7 +190,10 @@ impl Tasks {
         if ordered::is_running() {
             return ordered::spawn(Box::pin(self.tracker.track_future(task)));
         }
-        self.tracker.spawn(task);
+        match &self.runtime {
+            Some(runtime) => self.tracker.spawn_on(task, runtime),
+            None => self.tracker.spawn(task),
+        };
     }
 
     /// Drops every task at its next await, and every later one before it starts.
