@@ -6,7 +6,7 @@ import { escapeBytes, listKeys } from '../lib/objects.js';
 import { useResource } from '../lib/resource.js';
 import { link, setParams } from '../lib/route.js';
 import { html, submitting, useEffect, useState } from '../lib/ui.js';
-import { Empty, Loaded, Notice, Pill, TextField } from './basics.js';
+import { Empty, Loaded, Pill, TextField } from './basics.js';
 import { Direction, IndexQuery } from './index-query.js';
 
 const PAGE_KEYS = 50;
@@ -35,8 +35,7 @@ export function KeyList({ settings, prefix = '', range, cursor, selected, select
         ${siblings > 1 && html`<${Pill} tone="warn">${count(siblings, 'sibling')}<//>`}
       </a>
     </li>`;
-  const list = ({ keys, gaps = [], cursor: next }) => html`
-    ${gaps.length > 0 && html`<${Notice} tone="warn" title="Keys may be missing">The replicas of some partitions did not respond.<//>`}
+  const list = ({ keys, cursor: next }) => html`
     ${keys.length > 0
       ? html`<ul class="list keys" aria-label="Keys">${keys.map(item)}</ul>`
       : html`<${Empty} title=${next ? 'No keys on this page' : 'No keys'} />`}

@@ -219,19 +219,8 @@ pub(super) fn write_request(
     if let Some(media_type) = content_type {
         request.header("content-type", media_type);
     }
-    for (name, content) in meta {
-        // Header names are case-insensitive, so capitals would not round-trip.
-        if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
-            let detail = format!("metadata names must be lower case over HTTP, got {name:?}");
-            return Err(Error::bad_parameter(detail));
-        }
-        // HTTP strips whitespace around header values.
-        if content.trim_matches([' ', '\t']) != content {
-            let detail =
-                format!("metadata values cannot start or end with whitespace over HTTP, got {content:?} for {name:?}");
-            return Err(Error::bad_parameter(detail));
-        }
-        request.header(&format!("{}{name}", wire::META_PREFIX), content);
+    for (name, content) in wire::meta::to_headers(&meta) {
+        request.header(&name, content);
     }
     request.body = Some(bytes);
     Ok(request)

@@ -13,7 +13,7 @@ use crate::protocol::quorum::Level;
 use crate::protocol::types::Bucket;
 
 impl Client {
-    /// Fetches a page at the level `r`, or at the node's default for that range.
+    /// Fetches a page at the level `r`, or at the bucket's.
     pub(crate) async fn fetch_page(
         &self,
         bucket: &Bucket,
@@ -59,6 +59,9 @@ impl Client {
         if let Some(r) = r {
             request.param("r", r.to_string());
         }
+        if options.allow_gaps {
+            request.param("allow_gaps", "1");
+        }
         if options.values {
             request.param("values", "1");
         }
@@ -71,12 +74,13 @@ impl Client {
         let keys: Option<Vec<_>> = keys.into_iter().map(KeyDocument::decode).collect();
         let folders: Option<Vec<_>> = folders.into_iter().flatten().map(FolderDocument::decode).collect();
         let malformed = || Error::new(ErrorCode::Internal, Outcome::Unknown, "the response has a malformed key entry");
-        Ok(RangePage {
+        let page = RangePage {
             keys: keys.ok_or_else(malformed)?,
             folders: folders.ok_or_else(malformed)?,
             cursor,
             gaps,
             layout,
-        })
+        };
+        page.check_gaps(bucket, options)
     }
 }

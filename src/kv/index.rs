@@ -6,9 +6,11 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Error, ErrorCode, IndexQuery, KeyView, Kv, ListCursor, ListOptions, ListRange, RangeKey};
+use super::{Error, ErrorCode, IndexQuery, KeyView, Kv, ListCursor, ListOptions, ListRange, RangeKey, Value};
 use crate::platform::env::BoxFuture;
-use crate::protocol::index::{IndexError, IndexScope, IndexSpec, MAX_ENTRY_BYTES, QueryBounds, Row, check_name};
+use crate::protocol::index::{
+    EntryCodec, IndexError, IndexScope, IndexSpec, MAX_ELEMENTS, MAX_ENTRY_BYTES, QueryBounds, Row, Skipped, check_name,
+};
 use crate::protocol::ring::Index;
 use crate::protocol::types::Bucket;
 
@@ -42,7 +44,7 @@ pub struct IndexStatus {
     pub fields: Vec<String>,
     /// The keys that one query covers.
     pub scope: IndexScope,
-    /// Whether enough reachable replicas have built the index for a query at the bucket's `r`.
+    /// Whether enough reachable replicas have built the index, with no `truncated` value, for a query at the bucket's `r`.
     pub ready: bool,
     /// The progress on each member.
     pub members: Vec<IndexProgress>,
@@ -50,6 +52,24 @@ pub struct IndexStatus {
     /// 1, only the first field may be an array.
     #[schemars(extend("default" = 1))]
     pub version: u32,
+}
+
+impl IndexStatus {
+    /// Fails if waiting cannot make the index ready, because every member that has reported has finished its build, and
+    /// some have values with too many array elements.
+    pub(crate) fn check_can_become_ready(&self) -> Result<(), Error> {
+        let is_building = self.members.iter().any(|member| member.state == BuildState::Building);
+        if self.ready || is_building || self.members.iter().all(|member| member.truncated == 0) {
+            return Ok(());
+        }
+
+        let detail = format!(
+            "index {} answers no queries, because some values have more than {MAX_ELEMENTS} array elements in {:?}; \
+             shorten or delete those values, or drop the index",
+            self.name, self.fields
+        );
+        Err(Error::refused(ErrorCode::ValueTooLarge, detail))
+    }
 }
 
 /// The progress of an index on one member.
@@ -64,7 +84,8 @@ pub struct IndexProgress {
     pub percent: u32,
     /// The member's values that have no row, because they are not JSON, lack a field or have two arrays among the fields.
     pub not_indexed: u64,
-    /// The member's values of which only the first 1,000 array elements are indexed.
+    /// The member's values that have more than 1,000 array elements in the indexed fields. It refuses queries of their
+    /// partitions until they are shortened or deleted.
     #[serde(default)]
     pub truncated: u64,
     /// The size of the member's entries, before compression.
@@ -107,6 +128,22 @@ pub(crate) fn unknown_index_error(bucket: &Bucket, name: &str) -> Error {
         let detail = format!("bucket {bucket} has no index {name}; see `quorate index list {bucket}`");
         Error::refused(ErrorCode::NotKnown, detail)
     })
+}
+
+/// Refuses a value that has more array elements than one of `indexes` can hold, because queries would miss the rest.
+pub(crate) fn check_elements<'a>(indexes: impl IntoIterator<Item = &'a Index>, value: &Value) -> Result<(), Error> {
+    for Index { name, spec, version, .. } in indexes {
+        let mut skipped = Skipped::default();
+        EntryCodec::new(spec, *version, None).rows(&value.bytes, value.content_type.as_deref(), &mut skipped);
+        if skipped.truncated > 0 {
+            let detail = format!(
+                "index {name} holds at most {MAX_ELEMENTS} array elements of a value, and this one has more in {spec}; \
+                 split it over several keys"
+            );
+            return Err(Error::refused(ErrorCode::ValueTooLarge, detail));
+        }
+    }
+    Ok(())
 }
 
 /// A validated request for one page of an index.

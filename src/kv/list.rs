@@ -1,8 +1,8 @@
 //! Paginated key listing.
 //!
-//! Keys are returned in byte order. If too few replicas of a partition respond, its keys are omitted and the partition
-//! is reported in [`KeyPage::gaps`]. A [`ListCursor`] holds only a position in key order, so it is valid on any node
-//! and across layout changes and restarts.
+//! Keys are returned in byte order. If too few replicas of a partition respond, the page fails, unless it has
+//! [`ListOptions::allow_gaps`]. A [`ListCursor`] holds only a position in key order, so it is valid on any node and
+//! across layout changes and restarts.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -39,8 +39,10 @@ pub struct ListOptions {
     pub cursor: Option<ListCursor>,
     /// Whether to include the values of live siblings.
     pub values: bool,
-    /// Read consistency level for each partition. The replicas' results are merged.
+    /// Read consistency level for each partition, by default `quorum`. The replicas' results are merged.
     pub r: Level,
+    /// Whether to omit a partition that has too few replicas, and report it in [`KeyPage::gaps`], instead of failing.
+    pub allow_gaps: bool,
     /// Time limit per page.
     pub timeout: Duration,
     /// Trace context; see [`super::ReadOptions::trace`].
@@ -54,7 +56,8 @@ impl Default for ListOptions {
             limit: 1000,
             cursor: None,
             values: false,
-            r: Level::One,
+            r: Level::Quorum,
+            allow_gaps: false,
             timeout: Duration::from_secs(5),
             trace: None,
         }
@@ -205,7 +208,7 @@ pub struct KeyPage {
     pub keys: Vec<KeyView>,
     /// Cursor for the next page, or `None` on the last page.
     pub cursor: Option<ListCursor>,
-    /// Partitions that could not be read. Any keys they contain are missing from this page.
+    /// With [`ListOptions::allow_gaps`], the partitions that could not be read. Their keys are missing from this page.
     pub gaps: Vec<KeyGap>,
     /// Layout version used for the read.
     pub layout: u64,
@@ -229,9 +232,7 @@ pub struct KeyPage {
 /// let mut pages = Pages::new(&kv, bucket, options);
 /// let mut keys = Vec::new();
 /// while let Some(page) = pages.next().await {
-///     let page = page.unwrap();
-///     assert!(page.gaps.is_empty(), "keys are missing from this page");
-///     keys.extend(page.keys.into_iter().map(|key| key.key));
+///     keys.extend(page.unwrap().keys.into_iter().map(|key| key.key));
 /// }
 /// assert_eq!(keys.len(), 2);
 /// # });

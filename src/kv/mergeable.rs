@@ -12,7 +12,7 @@ use crate::protocol::causality::mergeable::{
     Command, DataType, Rejection, State, Update, client_context, session_floor,
 };
 use crate::protocol::causality::{BlindWrites, Fingerprint, Object, RequestId, TokenKeys, VersionVector};
-use crate::protocol::types::{ObjectId, Wall};
+use crate::protocol::types::ObjectId;
 
 impl WriteRequest {
     /// Validates the request and converts it to a command under the bucket's rules.
@@ -73,14 +73,15 @@ impl WriteRequest {
         Some(mark_request(request_of(key, &self.id, contents.as_ref(), lifetime, context), self.expiry_change()))
     }
 
-    /// Builds the response to a patch or delete that resulted in `object`.
+    /// Builds the response to a patch or delete that resulted in `object`. It shows the state at the time of the last
+    /// update, because the key may have expired since.
     pub(crate) fn update_answer(
         &self,
         object: &Object,
         (context, floor): (ContextToken, FloorToken),
         counted: Counted,
-        now: Wall,
     ) -> WriteAnswer {
+        let now = State::time_of_result(object);
         let state = State::of(object, now).and_then(Result::ok);
         // A patch returns a value even if it left none.
         let shown = state.as_ref().filter(|state| self.patch.is_some() || state.lifetime.is_some());

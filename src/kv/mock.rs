@@ -259,6 +259,9 @@ impl MockKv {
         request.check(|| state.wall)?;
         let stored_id = state.buckets.stored_id(&request.id);
         let has_backing = stored_id != request.id;
+        if let Some(value) = request.value.as_ref().filter(|_| !request.ignores_limits) {
+            super::index::check_elements(state.buckets.indexes_of(&stored_id.bucket), value)?;
+        }
         let result = match state.buckets.kind(&request.id.bucket) {
             BucketKind::Mergeable(data_type) => self.write_mergeable(&mut state, data_type, &request),
             _ if request.is_update() => Err(super::mergeable::not_mergeable_error(&request.id)),

@@ -334,8 +334,7 @@ pub trait Kv: Send + Sync {
     /// Like [`list`](Self::list), between bounds, in reverse, by a secondary index or with folders. Values come with
     /// their contexts.
     ///
-    /// A range within one group of a bucket with `group_by` reads only that group's replicas, and has no gaps. Set
-    /// [`ListOptions::r`], which defaults to `one`, to `quorum` for it to have every acknowledged write.
+    /// A range within one group of a bucket with `group_by` reads only that group's replicas, and has no gaps.
     ///
     /// The default implementation serves only the default range, without contexts.
     fn list_range(

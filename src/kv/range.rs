@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 
-use super::{ContextToken, Error, ErrorCode, KeyGap, KeyPage, KeyView, ListCursor, ListOptions, MAX_PREFIX_BYTES};
+use super::{
+    ContextToken, Error, ErrorCode, ErrorReason, KeyGap, KeyPage, KeyView, ListCursor, ListOptions, MAX_PREFIX_BYTES,
+};
 use crate::protocol::types::{Bucket, Key, ListRange, PageSize};
 
 /// A page of up to this many keys of one group or index can end at [`SMALL_PAGE_BYTES`], so it needs no more memory than a read.
@@ -44,7 +46,8 @@ pub struct RangePage {
     pub folders: Vec<Key>,
     /// Cursor for the next page, or `None` on the last. A page can be short or empty and still have one.
     pub cursor: Option<ListCursor>,
-    /// Partitions that could not be read. A query or a range within one group has none: it fails instead.
+    /// With [`ListOptions::allow_gaps`], the partitions that could not be read. A query or a range within one group
+    /// fails anyway.
     pub gaps: Vec<KeyGap>,
     /// Layout version used for the read.
     pub layout: u64,
@@ -54,8 +57,19 @@ impl RangePage {
     /// Fails if the page omits a partition.
     pub(crate) fn without_gaps(self, bucket: &Bucket) -> Result<Self, Error> {
         let Some(gap) = self.gaps.first() else { return Ok(self) };
+        Err(Error { replicas: gap.replicas.clone().into(), ..Error::incomplete_listing(bucket) })
+    }
+
+    /// Fails if the page omits a partition, unless `options` allow that.
+    pub(crate) fn check_gaps(self, bucket: &Bucket, options: &ListOptions) -> Result<Self, Error> {
+        if options.allow_gaps { Ok(self) } else { self.without_gaps(bucket) }
+    }
+}
+
+impl Error {
+    pub(crate) fn incomplete_listing(bucket: &Bucket) -> Self {
         let detail = format!("too few replicas of {bucket} responded to list all its keys; retry");
-        Err(Error { replicas: gap.replicas.clone().into(), ..Error::refused(ErrorCode::QuorumUnavailable, detail) })
+        Self::refused(ErrorCode::QuorumUnavailable, detail).with_reason(ErrorReason::IncompleteListing)
     }
 }
 

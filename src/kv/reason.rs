@@ -65,6 +65,8 @@ pub enum ErrorReason {
     NoValue,
     /// A proxy between the client and the node has refused the request's size (413).
     ProxySizeLimit,
+    /// A listing or count would omit keys, because some partitions have too few replicas (503).
+    IncompleteListing,
 }
 
 impl ErrorReason {

@@ -291,7 +291,7 @@ fn an_invalid_sibling_leaves_the_stored_value_unchanged() {
     expect_exit(0, base, &["bucket", "set", "b", "max_object=3MiB", "--timeout", "30s"]);
     import(0, base, "b", r#"{"key":"k","siblings":[{"value":"old"}]}"#);
     for (newest, expected) in [
-        (r#"{"value":"v","meta":{"A":"b"}}"#.to_owned(), "line 1: meta"),
+        (r#"{"value":"v","content_type":"a\nb"}"#.to_owned(), "line 1: content_type"),
         (r#"{"value":"v","expires_at":"9000-01-01T00:00:00Z"}"#.to_owned(), "line 1: expires_at"),
         (vec![format!(r#"{{"value":"{}"}}"#, "x".repeat(1 << 20)); 4].join(","), "line 1: the siblings total"),
     ] {

@@ -14,6 +14,8 @@ mod backups;
 mod bucket_changes;
 mod cache;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
+mod complete_results;
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod corruption;
 #[cfg(all(feature = "cli", feature = "rocksdb"))]
 mod degraded;

@@ -452,21 +452,17 @@ async fn operation_lookup_tries_every_admin_endpoint() {
 }
 
 #[tokio::test]
-async fn metadata_that_http_would_change_is_refused() {
+async fn metadata_that_http_would_change_or_refuse_arrives_whole() {
     let tasks = Tasks::default();
     let node = node(&tasks).await;
     let client = client(vec![node.url], |_| {});
-    for (name, content) in [("Colour", "blue"), ("colour", " blue"), ("colour", "blue\t")] {
-        let mut value = Value::from("v");
-        value.meta.insert(name.to_owned(), content.to_owned());
-        let refused = client.put(id(b"k"), value, WriteOptions::default()).await.unwrap_err();
-        assert_eq!(
-            (refused.code, refused.outcome),
-            (ErrorCode::BadParameter, Outcome::NotApplied),
-            "{name} {content:?}"
-        );
-    }
-    assert_eq!(node.kv.calls(), 0);
+    let odd = [("Colour", "blue"), ("colour", " blue"), ("hue", "blue\t"), ("", "a\r\nb")];
+    let mut value = Value::from("v");
+    value.meta.extend(odd.map(|(name, content)| (name.to_owned(), content.to_owned())));
+    value.meta.extend((0..100).map(|number| (format!("n{number}"), "v".to_owned())));
+    client.put(id(b"k"), value.clone(), WriteOptions::default()).await.unwrap();
+    let read = client.get(id(b"k"), ReadOptions::default()).await.unwrap();
+    assert_eq!(read.siblings[0].value.as_ref().unwrap().meta, value.meta);
     tasks.shutdown().await;
 }
 

@@ -115,5 +115,5 @@ async fn pages_counts_and_streams_have_folders() {
     }
 
     mock.leave_gaps(gap());
-    assert_eq!(send("GET", "delimiter=/").await["gaps"], json!(gap()));
+    assert_eq!(send("GET", "delimiter=/&allow_gaps=true").await["gaps"], json!(gap()));
 }

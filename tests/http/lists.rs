@@ -120,10 +120,12 @@ async fn pages_follow_each_other_in_byte_order() {
 }
 
 #[tokio::test]
-async fn page_reports_unavailable_partitions() {
+async fn unavailable_partitions_fail_a_page_unless_it_allows_gaps() {
     let server = Server::with(&[b"a"]).await;
     server.kv.leave_gaps(gap());
-    let page = server.get("").await.json();
+    assert_eq!(server.get("").await.problem(), "quorum_unavailable");
+    assert_eq!(server.get("?count=true&allow_gaps=true").await.problem(), "bad_parameter");
+    let page = server.get("?allow_gaps=true").await.json();
     assert_eq!(page["gaps"], json!([{"partitions": [3, 17], "replicas": [{"node": "n2", "state": "down"}]}]));
 }
 
@@ -149,7 +151,7 @@ async fn ndjson_listing_ends_with_a_summary_trailer() {
     assert!(trailer.trailer.complete);
 
     server.kv.leave_gaps(gap());
-    let lines = server.lines("").await;
+    let lines = server.lines("?allow_gaps=true").await;
     let trailer: TrailerLine = serde_json::from_value(lines.last().unwrap().clone()).unwrap();
     assert_eq!((trailer.trailer.complete, trailer.trailer.gaps), (false, gap()), "each gap must be reported once");
 
@@ -182,7 +184,10 @@ async fn client_pagination_matches_the_store() {
     assert_eq!(actual[0], actual[1]);
     server.kv.leave_gaps(gap());
     let bucket = Bucket::new("b").unwrap();
-    assert_eq!(client.list(bucket.clone(), ListOptions::default()).await.unwrap().gaps, gap());
+    let error = client.list(bucket.clone(), ListOptions::default()).await.unwrap_err();
+    assert_eq!(error.reason(), Some(quorate::kv::ErrorReason::IncompleteListing));
+    let partial = ListOptions { allow_gaps: true, ..ListOptions::default() };
+    assert_eq!(client.list(bucket.clone(), partial).await.unwrap().gaps, gap());
     let error = client.list(bucket, ListOptions { limit: 0, ..ListOptions::default() }).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::BadParameter);
 }

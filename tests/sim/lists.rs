@@ -84,7 +84,7 @@ async fn list(kv: &Arc<dyn Kv>, options: ListOptions) -> Listing {
 }
 
 fn at(r: Level) -> ListOptions {
-    ListOptions { r, limit: 70, ..ListOptions::default() }
+    ListOptions { r, limit: 70, allow_gaps: true, ..ListOptions::default() }
 }
 
 /// Clients write and delete throughout, and successive pages are requested from different nodes.
@@ -251,6 +251,7 @@ fn single_survivor_lists_all_keys_at_one_and_none_at_quorum() {
         assert_eq!(page.gaps.len(), 1, "partitions that lack the same replicas must share one gap");
         let names: Vec<&str> = page.gaps[0].replicas.iter().map(|replica| replica.node.as_str()).collect();
         assert_eq!(names, ["n1", "n2"]);
+        assert_eq!(kv.list(bucket(), ListOptions::default()).await.unwrap_err().code, ErrorCode::QuorumUnavailable);
         cluster.end();
     });
 }
@@ -315,6 +316,31 @@ fn quorum_listing_omits_keys_deleted_at_quorum() {
             let page = kv.list(bucket(), ListOptions::default()).await.unwrap();
             let listed = page.keys.iter().find(|key| key.key.as_bytes()[..] == *key_name(20).as_bytes()).unwrap();
             assert_eq!((listed.siblings, listed.etag.expired), (1, 1));
+            cluster.end();
+        });
+    }
+}
+
+/// The node reads a few disputed keys one by one, and merges the replicas' objects if there are many.
+#[test]
+fn default_listing_through_a_stale_node_has_the_writes_and_deletes_that_it_missed() {
+    for missed in [20, 200] {
+        sim(1, |time| async move {
+            let cluster = Cluster::bootstrapped(time, Setup { hints: false, ..Setup::new(1, 3) }).await;
+            let kv = cluster.kv(0).unwrap();
+            put_all(&kv, (0..missed).map(key_name), Level::All).await;
+            cluster.crash(2, CrashKind::Killed);
+            put_all(&kv, (missed..2 * missed).map(key_name), Level::Quorum).await;
+            for number in 0..missed {
+                kv.delete(id(&key_name(number)), WriteOptions::default()).await.unwrap();
+            }
+
+            cluster.start(2).await.unwrap();
+            cluster.node(2).unwrap().wait_until_ready().await.unwrap();
+            let stale = cluster.kv(2).unwrap();
+            let expected = Vec::from_iter((missed..2 * missed).map(key_name).collect::<BTreeSet<_>>());
+            assert_ne!(list(&stale, at(Level::One)).await.keys, expected, "repair has already reached the node");
+            assert_eq!(list(&stale, ListOptions::default()).await.keys, expected);
             cluster.end();
         });
     }

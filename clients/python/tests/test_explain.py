@@ -19,7 +19,6 @@ from quorate import (
     ExplainedReplica,
     ExplainedStep,
     Get,
-    IncompleteListingError,
     NotAppliedError,
     Put,
 )
@@ -79,17 +78,6 @@ def test_an_error_has_the_report(client, key):
             call()
         assert counted(failed.value)
         assert pickle.loads(pickle.dumps(failed.value)).explain == failed.value.explain
-
-
-def test_an_incomplete_listing_has_the_report():
-    page = {"keys": [], "cursor": None, "gaps": [{"partitions": [1]}], "explain": REPORT | {"late": ["n2"]}}
-    with (
-        proxy(lambda _: httpx.Response(200, json=page)) as (url, _),
-        Client(url, timeout=30) as client,
-        pytest.raises(IncompleteListingError) as incomplete,
-    ):
-        list(client.bucket("b").keys(explain=True))
-    assert incomplete.value.explain.late == ["n2"]
 
 
 def test_only_a_request_that_is_explained_has_the_parameter(cluster, key):

@@ -145,7 +145,8 @@ def test_a_delete_rejects_a_bound_that_is_no_key(connect, bound):
         bucket = connect(url, "b")
         for call in [
             lambda: bucket.delete_range(bound, "z"),
-            lambda: bucket.delete_range(start="a", end="" if bound is None else bound),
+            lambda: bucket.delete_range(start="a", end=bound),
+            lambda: bucket.delete_range("a", bound),
             lambda: bucket.delete_range(start=bound, end="z"),
             lambda: bucket.delete_range("a", prefix=bound),
             lambda: bucket.delete_range("a", below=bound),
@@ -162,7 +163,7 @@ def test_a_delete_rejects_a_bound_that_is_no_key(connect, bound):
 def test_a_delete_can_omit_a_bound(cluster, connect, key):
     bucket = connect(cluster.endpoints, key)
     bucket.batch(Put(name, 0) for name in "abcd")
-    assert [bucket.delete_range("", "b"), bucket.delete_range("d", None), bucket.delete_range(prefix="c")] == [1, 1, 1]
+    assert [bucket.delete_range("", "b"), bucket.delete_range("d"), bucket.delete_range(prefix="c")] == [1, 1, 1]
     assert bucket.keys(r="all") == ["b"]
 
 
@@ -219,6 +220,13 @@ def test_arrays_are_queried_and_counted(cluster, connect, key):
     with pytest.raises(NotAppliedError, match="bad_parameter"):
         bucket.query_count("i", below=1, through=1)
 
-    bucket.put("d", {"year": 1918, "items": [{"sku": sku} for sku in range(1001)]})
-    until(lambda: all(member.counted and member.truncated == 1 for member in bucket.indexes()[0].members))
+    long = {"year": 1918, "items": [{"sku": sku} for sku in range(1001)]}
+    with pytest.raises(NotAppliedError, match="value_too_large"):
+        bucket.put("d", long)
+    until(lambda: all(member.counted for member in bucket.indexes()[0].members))
     assert all(member.bytes > 0 and member.not_indexed == 1 for member in bucket.indexes()[0].members)
+
+    bucket.drop_index("i")
+    bucket.put("d", long)
+    with pytest.raises(IndexNotReadyError, match="1,000 array elements"):
+        bucket.ensure_index("skus", "/items/*/sku")

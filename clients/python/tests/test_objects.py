@@ -50,6 +50,14 @@ def test_any_key_works(client, key):
     assert set(bucket.keys(r="quorum")) == set(keys)
 
 
+@pytest.mark.parametrize("meta", [{f"n{number}": "v" for number in range(100)}, {"Upper": " zoë\r\n"}])
+def test_an_update_keeps_metadata_that_does_not_fit_in_headers(client, key, meta):
+    bucket = client.bucket("plain", TEXT)
+    bucket.batch([Put(key, "a", meta=meta)])
+    bucket.update(key, lambda values: values[0] + "b")
+    assert [(sibling.value, sibling.meta) for sibling in bucket.get(key).siblings] == [("ab", meta)]
+
+
 def test_metadata_and_expiry(client, key):
     bucket = client.bucket("plain", TEXT, ttl=timedelta(hours=1))
     bucket.put(key, "v", meta={"author": "zoë 東"}, content_type="text/csv")
@@ -182,8 +190,7 @@ def test_a_batch_returns_the_error_of_each_operation(client, key):
         (lambda client: client.bucket("b").put("k", b"", ww="all"), "unknown option 'ww'"),
         (lambda client: client.bucket("b").put("k", b"", if_match=None), "if_absent"),
         (lambda client: client.bucket("b").put("k", b"", ttl=0), "ttl must be"),
-        (lambda client: client.bucket("b").put("k", b"", meta={"Upper": "v"}), "lower-case"),
-        (lambda client: client.bucket("b").put("k", b"", meta={"a": "x\r\ny"}), "control characters"),
+        (lambda client: client.bucket("b").put("k", b"", content_type="x\r\ny"), "control characters"),
         (lambda client: client.bucket("b").put("k", b"", w=1, idempotency_key="1"), "needs a context"),
         (lambda client: client.bucket("b").patch("k", add="ada"), "not one string"),
         (lambda client: client.bucket("b").increment("k", None), "must be an int, got None"),

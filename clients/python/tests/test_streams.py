@@ -41,8 +41,14 @@ def test_a_delimiter_lists_folders_among_the_keys(client, key):
 
 def test_a_listing_with_gaps_fails_unless_they_are_allowed():
     page = {"keys": [{"key_b64": "aw", "etag": "1"}], "cursor": None, "gaps": [{"partitions": [3, 17]}]}
-    with proxy(lambda _: httpx.Response(200, json=page)) as (url, _), Client(url, timeout=60) as client:
-        with pytest.raises(IncompleteListingError, match="2 partitions"):
+    refusal = {"code": "quorum_unavailable", "reason": "incomplete_listing", "detail": "", "outcome": "not_applied"}
+
+    def respond(request):
+        is_allowed = "allow_gaps" in request.path
+        return httpx.Response(200, json=page) if is_allowed else httpx.Response(503, json=refusal)
+
+    with proxy(respond) as (url, _), Client(url, timeout=1) as client:
+        with pytest.raises(IncompleteListingError):
             list(client.bucket("b").keys())
         assert list(client.bucket("b").keys(allow_gaps=True)) == ["k"]
 

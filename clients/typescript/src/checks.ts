@@ -44,7 +44,9 @@ export function pick<O extends object>(options: O, names: string[]): O {
 }
 
 export function checkHeader(name: string, value: string | undefined): string | undefined {
-  // eslint-disable-next-line no-control-regex
-  if (value === undefined || (typeof value === 'string' && !/^ | $|[\x00-\x1f\x7f]/.test(value))) return value;
+  if (value === undefined || (typeof value === 'string' && fitsHeader(value))) return value;
   throw new TypeError(`${name} must be a string without control characters or surrounding spaces`);
 }
+
+// eslint-disable-next-line no-control-regex
+export const fitsHeader = (value: string): boolean => !/^ | $|[\x00-\x1f\x7f]/.test(value);

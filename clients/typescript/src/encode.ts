@@ -1,12 +1,14 @@
 // Requests. An operation is first encoded as a `Document`, its JSON form in a batch. Other requests derive from that.
 
-import { checked, checkHeader, FIELDS, PATCH_PARTS, pick } from './checks.js';
+import { checked, checkHeader, FIELDS, fitsHeader, PATCH_PARTS, pick } from './checks.js';
 import { type Codec, text } from './codecs.js';
 import { formatJson } from './json.js';
 import type { BucketOptions, Key, Level, Operation, Patch, PutOptions } from './options.js';
 import { checkDuration, formatDuration } from './time.js';
 
 const MAX_KEY_BYTES = 1024;
+/** A node, like many proxies, accepts fewer than 100 headers. */
+const MAX_META_HEADERS = 64;
 
 /** Says that the client has just made up the idempotency keys. The age of a retry overrides it. */
 export const FIRST_ATTEMPT = { 'quorate-attempt': 'first' };
@@ -113,11 +115,8 @@ export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, def
   const { r, w, sloppy, durable, ttlMs, meta, set, clear, explain } = given;
   const increment = op === 'increment' ? operation.amount : given.increment;
   if (increment !== undefined) checkIncrement(increment);
-  for (const [name, value] of Object.entries(meta ?? {})) {
-    if (!/^[a-z0-9!#$%&'*+.^_`|~-]+$/.test(name)) {
-      throw new TypeError(`a metadata name must be a lower-case HTTP header name, got ${name}`);
-    }
-    checkHeader(`metadata ${name}`, value);
+  if (Object.values(meta ?? {}).some((value) => typeof value !== 'string')) {
+    throw new TypeError('the values of meta must be strings');
   }
   return {
     op: op === 'increment' ? 'patch' : op,
@@ -157,7 +156,7 @@ export function objectRequest(bucket: string, document: Document): Request {
     'quorate-inherit': document.inherit,
     ...(op !== 'get' && document.idempotency_key === undefined && FIRST_ATTEMPT),
   };
-  for (const [name, value] of Object.entries(document.meta ?? {})) headers[`quorate-meta-${name}`] = value;
+  Object.assign(headers, metaHeaders(document.meta ?? {}));
   const value = value_b64 === undefined ? undefined : fromBase64(value_b64);
   return {
     method: op.toUpperCase(),
@@ -172,4 +171,14 @@ export function objectRequest(bucket: string, document: Document): Request {
     explain: document.explain,
     isOptional: document.isOptional,
   };
+}
+
+/** Gives each entry a header, unless HTTP would alter or refuse one of them. */
+function metaHeaders(meta: Record<string, string>): Record<string, string> {
+  const entries = Object.entries(meta);
+  const fits = ([name, value]: [string, string]) => /^[a-z0-9!#$%&'*+.^_`|~-]+$/.test(name) && fitsHeader(value);
+  if (entries.length <= MAX_META_HEADERS && entries.every(fits)) {
+    return Object.fromEntries(entries.map(([name, value]) => [`quorate-meta-${name}`, value]));
+  }
+  return { 'quorate-metadata': toBase64(text.encode(JSON.stringify(meta))) };
 }

@@ -18,8 +18,8 @@ export const ERROR_CODES = [
 
 export const ERROR_REASONS = [
   'batch_full', 'bucket_full', 'changes_disabled', 'context_outdated', 'data_lost', 'decommissioned', 'disk_stalled',
-  'needs_patch', 'not_an_integer', 'not_linearizable', 'not_mergeable', 'origin_failed', 'overflow', 'protected',
-  'rate_limited', 'retry_too_old', 'transaction_too_large', 'transactions_unavailable',
+  'incomplete_listing', 'needs_patch', 'not_an_integer', 'not_linearizable', 'not_mergeable', 'origin_failed',
+  'overflow', 'protected', 'rate_limited', 'retry_too_old', 'transaction_too_large', 'transactions_unavailable',
 ] as const;
 
 /** The kind of failure, as in the HTTP reference. */
@@ -97,6 +97,7 @@ export function toError(failure: Failure, idempotencyKey?: string, context?: str
   if (failure.mayApply) return new UnknownOutcomeError(failure, retryOptions);
   if (failure.code === 'precondition_failed') return new ConditionFailedError(failure);
   if (failure.code === 'cursor_expired') return new CursorExpiredError(failure);
+  if (failure.reason === 'incomplete_listing') return new IncompleteListingError(failure);
   return new NotAppliedError(failure);
 }
 
@@ -178,13 +179,10 @@ export class CursorExpiredError extends NotAppliedError {}
 /** An attempt to get the one value of a key that has several. */
 export class SiblingsError extends QuorateError {}
 
-/** A listing that would omit keys, because some partitions have too few reachable replicas. */
-export class IncompleteListingError extends QuorateError {
-  /** With `explain: true`, the report of the incomplete page. */
-  explain?: Explain;
-}
+/** A listing or count that would omit keys, because some partitions have too few reachable replicas. */
+export class IncompleteListingError extends NotAppliedError {}
 
-/** An index that was created, but did not become ready in time. Its build continues. */
+/** An index that was created, but is not ready: its build continues, or a value has too many array elements. */
 export class IndexNotReadyError extends QuorateError {}
 
 /** A lock that may have passed to another client. */

@@ -17,7 +17,7 @@ export interface IndexProgress {
   percent: number;
   /** The member's current values that have no row, unless an empty array is the only cause. */
   notIndexed: number;
-  /** The member's values that have array elements beyond the 1,000th, which are not indexed. */
+  /** The member's values with more than 1,000 array elements. Queries fail until they are shortened or deleted. */
   truncated: number;
   /** The size of the member's index entries. */
   bytes: number;
@@ -73,6 +73,13 @@ export async function ensureIndex<T>(
   }
   let cause: RequestError | undefined;
   for (let polls = 1; !status.ready; polls++) {
+    const isBuilding = status.members.some(({ state }) => state === 'building');
+    if (!isBuilding && status.members.some(({ truncated }) => truncated > 0)) {
+      throw new IndexNotReadyError(
+        `index ${name} of bucket ${core.name} answers no queries, because some values have more than 1,000 array ` +
+          'elements; shorten or delete them, or drop the index',
+      );
+    }
     const delay = backoff(polls) + (cause?.retryAfterMs ?? 0);
     if (performance.now() + delay >= deadline) {
       throw new IndexNotReadyError(

@@ -5,7 +5,7 @@ import type { Codec } from './codecs.js';
 import type { Core } from './core.js';
 import { decodeEntry, decodeRead, type Reply, required, type WireResult, type WireSibling } from './decode.js';
 import { encodeKey, type Request } from './encode.js';
-import { IncompleteListingError, RequestError } from './errors.js';
+import { RequestError } from './errors.js';
 import { decodeExplain, type Explain } from './explain.js';
 import { encodeDelimiter, keysAndFolders, type WireFolder } from './folders.js';
 import type { CallOptions, FeedOptions, Key, KeysOptions, PageOptions, ReadOptions, Scalar } from './options.js';
@@ -34,7 +34,6 @@ interface WireListPage {
   keys: WireEntry[];
   folders?: WireFolder[];
   cursor: string | null;
-  gaps: { partitions: number[] }[];
   explain?: unknown;
 }
 
@@ -105,13 +104,14 @@ export const keySource = <T>(): Source<T, Key> => ({
 });
 
 function listRequest<T>(core: Core<T>, options: KeysOptions, parameters: Request['query']): Request {
-  const { prefix, start, end, delimiter, reverse, r, explain } = options;
+  const { prefix, start, end, delimiter, reverse, allowGaps, r, explain } = options;
   const query = {
     prefix_b64: encodePrefix(prefix),
     start_b64: encodePrefix(start),
     end_b64: end === undefined ? undefined : (encodePrefix(end) ?? ''),
     delimiter_b64: encodeDelimiter(delimiter),
     reverse: reverse || undefined,
+    allow_gaps: allowGaps || undefined,
     r: r ?? core.defaults.r,
     ...parameters,
   };
@@ -164,26 +164,18 @@ async function* responses<T, Item>(
   { cursor, persist = (request) => request() }: { cursor?: string; persist?: ReturnType<typeof outlastingOutages> },
 ): AsyncGenerator<Page<Item>, void> {
   checked(options, [...COUNT, ...conditions, ...listOptions]);
-  const { limit, pageSize = PAGE_SIZE, allowGaps } = options;
+  const { limit, pageSize = PAGE_SIZE } = options;
   const decode = ({ body }: Reply) => {
     const page = parse(body) as WireListPage;
-    const missing = page.gaps.flatMap((gap) => gap.partitions).length;
     const explain = decodeExplain(page.explain);
     const listed: WireEntry[] = keysAndFolders(page.keys, page.folders, options.reverse);
     const entries = decodeEntries(listed, core.codec, explain).map((row, at) => toItem(row, listed[at]!.term));
-    return { entries, cursor: page.cursor ?? undefined, missing, explain };
+    return { entries, cursor: page.cursor ?? undefined };
   };
   for (let left = limit ?? Infinity; left !== 0; ) {
     const query = { ...parameters, cursor, compact: true, limit: Math.min(left, pageSize) };
     const request = listRequest(core, options, query);
     const page = await persist(() => core.call(request, decode, options));
-    if (page.missing > 0 && !allowGaps) {
-      const error = new IncompleteListingError(
-        `${page.missing} partitions have too few reachable replicas; list again later, or pass allowGaps`,
-      );
-      error.explain = page.explain;
-      throw error;
-    }
     yield { items: page.entries, cursor: page.cursor ?? null };
     if (page.cursor === undefined) return;
     cursor = page.cursor;

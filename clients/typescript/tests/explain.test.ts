@@ -8,7 +8,6 @@ import {
   Client,
   ConditionFailedError,
   type Explain,
-  IncompleteListingError,
   json,
   NotAppliedError,
   text,
@@ -70,9 +69,6 @@ test('an error has the report', async () => {
   assert.notDeepEqual(counted(await failure(bucket.put(key, '', { ifMatch: '*' }), ConditionFailedError)), []);
   const transact = bucket.transact([{ op: 'delete', key }], { conditions: [{ key, exists: true }] });
   assert.notDeepEqual(counted(await failure(transact, ConditionFailedError)), []);
-  const gap = intercept(() => Response.json({ keys: [], cursor: null, gaps: [{ partitions: [1] }], explain: REPORT }));
-  const incomplete = await failure(collect(gap.client.bucket('b').keys({ explain })), IncompleteListingError);
-  assert.deepEqual(incomplete.explain?.late, ['n2']);
 });
 
 test('only a request that is explained has the parameter', async () => {

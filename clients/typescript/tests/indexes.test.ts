@@ -203,8 +203,13 @@ test('arrays are queried and counted', async () => {
   assert.deepEqual(await Promise.all(ranges.map((range) => bucket.count(range))), [3, 1, 1, 2]);
   await assert.rejects(bucket.queryCount('i', { below: 1, through: 1 }), { code: 'bad_parameter' });
 
-  await put('d', [...Array(1001).keys()]);
+  const long = [...Array(1001).keys()];
+  await assert.rejects(put('d', long), { code: 'value_too_large' });
   const members = async () => (await bucket.indexes())[0]!.members;
-  await until(async () => (await members()).every(({ counted, truncated }) => counted && truncated === 1));
+  await until(async () => (await members()).every(({ counted }) => counted));
   assert.ok((await members()).every(({ bytes, notIndexed }) => bytes > 0 && notIndexed === 1));
+
+  await bucket.dropIndex('i');
+  await put('d', long);
+  await assert.rejects(bucket.ensureIndex('skus', '/items/*/sku'), /1,000 array elements/);
 });

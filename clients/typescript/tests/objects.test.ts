@@ -47,6 +47,17 @@ test('any key works', async () => {
   assert.deepEqual(await collect(bucket.keys({ r: 'quorum' })), keys);
 });
 
+test('an update keeps metadata that does not fit in headers', async () => {
+  const many = Object.fromEntries(Array.from({ length: 100 }, (_, number) => [`n${number}`, 'v']));
+  for (const meta of [many, { Upper: ' zoë\r\n' }]) {
+    const [bucket, key] = [client.bucket('plain', text), randomUUID()];
+    await bucket.batch([{ op: 'put', key, value: 'a', meta }]);
+    await bucket.update(key, ([value]) => `${value}b`);
+    const { siblings } = await bucket.get(key);
+    assert.deepEqual(siblings.map((sibling) => [sibling.value, sibling.meta]), [['ab', meta]]);
+  }
+});
+
 test('metadata and expiry', async () => {
   const [key, bucket] = [randomUUID(), client.bucket('plain', text, { ttlMs: 3_600_000 })];
   await bucket.put(key, 'v', { meta: { author: 'zoë 東' }, contentType: 'text/csv' });
@@ -177,8 +188,7 @@ test('bad input names its cause', async () => {
     [() => bucket.put('k', empty, { ww: 'all' } as never), /unknown option ww/],
     [() => bucket.put('k', empty, { ifMatch: undefined }), /ifAbsent/],
     [() => bucket.put('k', empty, { ttlMs: 0 }), /ttlMs must be/],
-    [() => bucket.put('k', empty, { meta: { Upper: 'v' } }), /lower-case/],
-    [() => bucket.put('k', empty, { meta: { a: 'x\r\ny' } }), /control characters/],
+    [() => bucket.put('k', empty, { contentType: 'x\r\ny' }), /control characters/],
     [() => bucket.put('k', empty, { w: 1, idempotencyKey: '1' }), /needs a context/],
     [() => bucket.increment('k', 2 ** 53), /safe integer or a bigint/],
     [() => bucket.increment('k', NaN), /a bigint, got NaN/],

@@ -48,8 +48,11 @@ test('a delimiter lists folders among the keys', async () => {
 
 test('a listing with gaps fails unless they are allowed', async () => {
   const page = { keys: [{ key_b64: 'aw', etag: '1' }], cursor: null, gaps: [{ partitions: [3, 17] }] };
-  const bucket = intercept(() => Response.json(page)).client.bucket('b');
-  await failure(collect(bucket.keys()), IncompleteListingError);
+  const refusal = { code: 'quorum_unavailable', reason: 'incomplete_listing', detail: '', outcome: 'not_applied' };
+  const bucket = intercept(({ url }) =>
+    url.searchParams.has('allow_gaps') ? Response.json(page) : Response.json(refusal, { status: 503 }),
+  ).client.bucket('b');
+  await failure(collect(bucket.keys({ timeoutMs: 1000 })), IncompleteListingError);
   assert.deepEqual(await collect(bucket.keys({ allowGaps: true })), ['k']);
 });
 

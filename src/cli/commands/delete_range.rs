@@ -5,7 +5,7 @@ use std::time::Duration;
 use indicatif::HumanCount;
 use serde_json::json;
 
-use super::keys::{gap_line, render_page};
+use super::keys::render_page;
 use crate::cli::support::args::DeleteArgs;
 use crate::cli::support::connect::client;
 use crate::cli::support::levels::Levels;
@@ -106,17 +106,10 @@ impl Deletion {
         self.range_delete()?.merge(page, other).map_err(Failure::from_read_error)
     }
 
-    /// Fails if the page omits a partition, whose keys would silently survive.
     async fn list_at(&self, range: &ListRange, r: Level, cursor: Option<ListCursor>) -> Result<RangePage, Failure> {
         let options = ListOptions { r, cursor, ..self.listing.clone() };
         let page = self.client.list_range(self.bucket.clone(), range.clone(), options).await;
-        let page = page.map_err(Failure::from_read_error)?;
-        match page.gaps.first() {
-            Some(gap) => {
-                Err(Failure::new(Exit::Quorum, gap_line(gap), "check `quorate status` for down nodes, then retry"))
-            }
-            None => Ok(page),
-        }
+        page.map_err(Failure::from_read_error)
     }
 
     /// Lists the keys again, so that memory does not grow with their number. Stops at the first failure.

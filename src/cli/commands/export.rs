@@ -5,12 +5,11 @@ use std::time::Duration;
 use clap::Args;
 
 use super::index::BucketIndexes;
-use super::keys::gap_line;
 use crate::cli::export_format::{Boundary, ExportedKey, ExportedSettings, INCOMPLETE_MARKER};
 use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::connect::client;
 use crate::cli::support::object_io::parse_bucket;
-use crate::cli::support::output::{Exit, Failure, note, print, print_if_open};
+use crate::cli::support::output::{Failure, note, print, print_if_open};
 use crate::client::Client;
 use crate::datatypes::redis::is_summary;
 use crate::kv::{Error, ErrorCode, KeyView, Kv, ListOptions, Pages, ReadOptions, SiblingView, Value};
@@ -70,10 +69,6 @@ async fn write_keys(
     let read = ReadOptions { r, timeout, ..ReadOptions::default() };
     let mut count = 0_u64;
     while let Some(page) = pages.next().await.transpose().map_err(failed)? {
-        if let Some(gap) = page.gaps.first() {
-            let text = format!("the export is incomplete after {count} keys: {}", gap_line(gap));
-            return Err(Failure::new(Exit::Quorum, text, "check `quorate status` for down nodes, then export again"));
-        }
         for listed in page.keys {
             let key = listed.key.clone();
             let siblings = all_siblings(client, bucket, listed, &read).await.map_err(failed)?;

@@ -22,10 +22,10 @@ use crate::protocol::types::{Key, escape};
 
 pub(super) const KEYS: &str = "\
 Prints one key per line, in byte order, with control characters escaped; -o json is unambiguous and prints one JSON
-object per line. If too few replicas respond for some partitions, their keys are omitted, a note lists the partitions,
-and the exit code is 4. A range within one group of a bucket with group_by has no gaps: it fails as a whole.
+object per line. If too few replicas respond for some partition, the command stops with exit code 4. With --allow-gaps it
+first prints the keys of the other partitions, and a note lists the missing ones.
 
-So does a query with --index, which prints each key with its term: the values of the indexed fields. A VALUE such as 5,
+A query with --index prints each key with its term: the values of the indexed fields. A VALUE such as 5,
 -1.5, true or null is JSON, and any other text, such as open or 007, is a string. Write the string 5 as '\"5\"'.
 
 Examples:
@@ -37,7 +37,7 @@ Examples:
   quorate ls carts/JP/                                    the same as --prefix JP/
   quorate ls files/docs/ --delimiter /                    the keys and folders directly in docs/
   quorate keys carts --values -o json                     each key with its siblings' values
-  quorate keys carts -r quorum                            merge the keys of a quorum of replicas
+  quorate keys carts -r one                               ask only one replica, which may be stale
   quorate keys orders --index by-status --eq open --reverse --limit 20
   quorate keys orders --index by-total --from 100 --below 200
   quorate keys films --index by-title --begins-with Star --limit 20 --cursor";
@@ -83,9 +83,12 @@ pub(super) struct KeysArgs {
     /// Write the exact bytes of each key to a pipe or file.
     #[arg(long)]
     raw: bool,
-    /// How many replicas must answer for each partition: a number, one, quorum, all. Default: the bucket's r within one group or with --index, and otherwise one.
+    /// How many replicas must answer for each partition: a number, one, quorum, all. Default: the bucket's r.
     #[arg(short, value_name = "R")]
     r: Option<Level>,
+    /// Print the keys that are available even if some partitions have too few replicas. The exit code is then 4.
+    #[arg(long, requires = "bucket", conflicts_with = "count")]
+    allow_gaps: bool,
     #[command(flatten)]
     connection: ConnectionArgs,
 }
@@ -110,6 +113,7 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
         prefix: format!("{prefix}{}", args.prefix).into(),
         limit: page_of(left),
         values: args.values,
+        allow_gaps: args.allow_gaps,
         cursor: args.cursor.clone().filter(|cursor| !cursor.is_empty()).map(ListCursor),
         // A page takes longer than a single-key read, so allow at least the default list timeout.
         timeout: args.connection.timeout.max(ListOptions::default().timeout),
@@ -147,7 +151,6 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
         {
             note(&format!("note: {hint}"));
         }
-        // An incomplete count is not printed, because it would look like a complete one.
         return match args.connection.output {
             _ if !args.count => Ok(()),
             Some(Format::Json) => print_json(&json!({ "count": count })),
@@ -309,7 +312,7 @@ pub(super) fn escaped(bytes: &[u8]) -> String {
 }
 
 /// Describes the partitions missing from a listing and the state of their replicas.
-pub(super) fn gap_line(gap: &KeyGap) -> String {
+fn gap_line(gap: &KeyGap) -> String {
     let mut named: Vec<String> = gap.partitions.iter().take(MAX_LISTED_PARTITIONS).map(u32::to_string).collect();
     if gap.partitions.len() > MAX_LISTED_PARTITIONS {
         named.push(format!("and {} more", gap.partitions.len() - MAX_LISTED_PARTITIONS));

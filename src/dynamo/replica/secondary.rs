@@ -1,6 +1,7 @@
 //! This store's secondary indexes, and the changes to their entries that go into the batch of each record.
 //!
-//! **A built index may have surplus entries, but lacks none of a live value.** Writes maintain an index from before its build
+//! **A built index may have surplus entries, but lacks none of a live value**, except in a partition whose tally has
+//! a truncated value, which refuses queries. Writes maintain an index from before its build
 //! begins, and its state loads before the first write after a restart. `upkeep` builds and removes an index, `expiry` and
 //! `scrub` delete surplus entries, `tally` counts entries, and `query` reads them.
 //!

@@ -139,7 +139,7 @@ impl VoteCollector {
             }
         }
         if let Some(recorder) = &mut self.recorder {
-            recorder.decided(clock.now(), |owner| !self.missing.contains(&owner));
+            recorder.decided(clock.now(), |owner| self.tally.has_counted(owner));
         }
         if self.tally.is_met() { Ok(()) } else { Err(VoteError::TooFewVotes) }
     }

@@ -33,7 +33,7 @@ impl<C> BucketHandle<C> {
             match all.map_err(|error| Error { outcome, ..error })?.into_iter().find(is_wanted) {
                 Some(index) if index.ready => return Ok(index),
                 _ if polls > 0 && clock.now().since(began) >= timeout => break,
-                Some(_) => {}
+                Some(index) => index.check_can_become_ready().map_err(|error| Error { outcome, ..error })?,
                 None => {
                     indexes.create_index(self.bucket.clone(), name.to_owned(), spec.clone(), CONFIGURE_TIMEOUT).await?;
                     outcome = Outcome::Applied;

@@ -241,6 +241,7 @@ impl<C> Scan<C> {
             cursor: self.cursor.clone(),
             values: false,
             r: overrides.read(defaults).r,
+            allow_gaps: false,
             timeout: overrides.timeout.unwrap_or(ListOptions::default().timeout),
             trace: None,
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{MockKv, State};
 use crate::kv::index::{PageQuery, unknown_index_error};
-use crate::kv::{BuildState, Error, IndexKv, IndexProgress, IndexScope, IndexSpec, IndexStatus, RangeKey};
+use crate::kv::{BuildState, Error, ErrorCode, IndexKv, IndexProgress, IndexScope, IndexSpec, IndexStatus, RangeKey};
 use crate::platform::env::BoxFuture;
 use crate::protocol::index::{
     EntryCodec, IndexError, IndexId, IndexVersion, MAX_PER_BUCKET, MAX_PER_CLUSTER, Skipped, check_name,
@@ -68,10 +68,16 @@ fn status_of(mock: &MockKv, state: &State, index: &Index) -> IndexStatus {
         name: index.name.clone(),
         fields,
         scope,
-        ready: true,
+        ready: skipped.truncated == 0,
         members: ["a", "b", "c"].map(built).into(),
         version: index.version as u32,
     }
+}
+
+/// Fails like a query to which every replica refuses to answer, if a value has too many array elements.
+pub(super) fn check_complete(mock: &MockKv, state: &State, index: &Index) -> Result<(), Error> {
+    let status = status_of(mock, state, index);
+    status.check_can_become_ready().map_err(|error| Error { code: ErrorCode::QuorumUnavailable, ..error })
 }
 
 impl IndexKv for MockKv {

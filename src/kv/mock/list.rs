@@ -29,6 +29,7 @@ pub(super) fn page(
     if let Some(query) = &range.index {
         let index = state.buckets.index(bucket, &query.name).ok_or_else(|| unknown_index_error(bucket, &query.name))?;
         let query = PageQuery::new(index, state.buckets.delimiter(bucket), query, range, options)?;
+        indexes::check_complete(mock, &state, index)?;
         let rows = indexes::rows(&query, live_keys(mock, &state, &has_prefix));
         return fill(&state, rows, options, |position| query.cursor_after(position)).without_gaps(bucket);
     }
@@ -40,7 +41,8 @@ pub(super) fn page(
     let mut keys =
         live_keys(mock, &state, &in_scope).map(|key| (range.position_of(key.view.key.as_bytes().clone()), key));
     let rows = std::iter::from_fn(|| if range.reverse { keys.next_back() } else { keys.next() });
-    Ok(fill(&state, rows, options, |position| range.cursor_after(bucket, &options.prefix, position)))
+    fill(&state, rows, options, |position| range.cursor_after(bucket, &options.prefix, position))
+        .check_gaps(bucket, options)
 }
 
 /// Returns the keys of one bucket that have a value, in order and with their values.

@@ -48,7 +48,7 @@ impl MockKv {
             Applied::Written(minted) => (minted.object, false),
             Applied::Replayed(_) => (local, true),
         };
-        let answer = request.update_answer(&object, tokens_of(&self.keys, id, 0, &object), counted, now);
+        let answer = request.update_answer(&object, tokens_of(&self.keys, id, 0, &object), counted);
         state.objects.insert(id.clone(), object);
         Ok(WriteAnswer { replayed, explain: options.explain.then(Default::default), ..answer })
     }

@@ -22,6 +22,9 @@ pub(super) fn run(mock: &MockKv, request: &TransactionRequest) -> Result<Transac
         return Err(not_linearizable_error(&request.bucket));
     }
     request.check_expiries(|| state.wall)?;
+    for value in request.operations.iter().filter_map(|(_, operation)| operation.value()) {
+        crate::kv::index::check_elements(state.buckets.indexes_of(&request.bucket), value)?;
+    }
     let rules = mock.bucket_rules(&state, &request.bucket);
     let plan = TransactionPlan::new(request, &rules, MergeRules::default().idempotency_window, state.wall)?;
     state.wall = Wall(state.wall.0 + 1);

@@ -25,6 +25,8 @@ pub(crate) mod changes;
 pub mod date;
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) mod elements;
+#[cfg(any(feature = "http", feature = "client"))]
+pub(crate) mod meta;
 pub(crate) mod range;
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) mod transaction;

@@ -120,7 +120,7 @@ pub struct PageDocument {
     pub folders: Option<Vec<FolderDocument>>,
     /// Cursor for the next page. Absent on the last page.
     pub cursor: Option<ListCursor>,
-    /// Partitions that could not be read. Their keys are missing from this page.
+    /// With `allow_gaps`, the partitions that could not be read. Their keys are missing from this page.
     pub gaps: Vec<KeyGap>,
     /// Layout version used for the read.
     pub layout: u64,

@@ -7,10 +7,12 @@ use std::time::Duration;
 use super::names;
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::features::cache::DEFAULT_TTL;
-use crate::kv::Error;
 use crate::kv::admin::{BucketList, BucketRules, BucketValues, BucketView, Buckets, GossipedSettings, HealthWarning};
+use crate::kv::index::check_elements;
+use crate::kv::{Error, Value};
 use crate::node::state::NodeState;
 use crate::protocol::causality::BlindWrites;
+use crate::protocol::index::may_exceed_max_elements;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::live::PendingStep;
 use crate::protocol::ring::{BucketKind, BucketSettings, Layout};
@@ -63,6 +65,12 @@ impl Catalog {
 
     pub(crate) fn group_by(&self, bucket: &Bucket) -> Option<char> {
         Some(self.node.layout_manager.newest()?.settings(bucket).delimiter()?.byte().into())
+    }
+
+    /// Refuses a value that one of the bucket's indexes could hold only in part.
+    pub(crate) fn check_indexable(&self, bucket: &Bucket, value: Option<&Value>) -> Result<(), Error> {
+        let Some(value) = value.filter(|value| may_exceed_max_elements(&value.bytes)) else { return Ok(()) };
+        check_elements(self.node.newest_layout()?.indexes_of(bucket), value)
     }
 
     pub(crate) fn is_linearizable(&self, bucket: &Bucket) -> bool {

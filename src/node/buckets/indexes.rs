@@ -148,7 +148,7 @@ fn status_of(node: &Node, layout: &Layout, index: &Index, reports: &Reports) -> 
         let report = reports.get(&member.store);
         let build = report.iter().flat_map(|report| &report.builds).find(|build| build.index == index.id.0);
         let build = build.copied().unwrap_or_default();
-        if build.is_built {
+        if build.is_built && build.is_counted && build.truncated == 0 {
             built.insert(member.store);
         }
         members.push(IndexProgress {

@@ -26,8 +26,14 @@ pub(super) async fn list(
     timeout: Duration,
 ) -> Result<PageDocument, Error> {
     let list_at = |r| {
-        let options =
-            ListOptions { cursor: cursor.clone(), values: true, r, timeout: timeout / 3, ..ListOptions::default() };
+        let options = ListOptions {
+            cursor: cursor.clone(),
+            values: true,
+            r,
+            allow_gaps: true,
+            timeout: timeout / 3,
+            ..ListOptions::default()
+        };
         EXPORT.scope((), node.list(bucket.clone(), options))
     };
 

@@ -75,7 +75,8 @@ impl AtomicRequests {
         reject_sloppy(options.sloppy, &id.bucket)?;
         let is_weak = self.node.proposer.is_below_majority(id, options.r)?;
 
-        if is_weak && options.floor.is_none() {
+        // Only a read of one replica asks for a stale value. Any other level that is no majority is raised to one.
+        if is_weak && options.r.is_one() && options.floor.is_none() {
             let admitted = StoreAccess::read(options).admit_key(&self.node, id)?;
             let found = self.node.coordinator.get(id, options, None).await?;
             admitted.confirm()?;
@@ -125,6 +126,10 @@ impl AtomicRequests {
         } else if request.expiry_change() != ExpiryChange::Replace && options.ttl == Lifetime::Forever {
             let detail = format!("every value in cache bucket {} expires; use a ttl other than never", id.bucket);
             return Err(Error::bad_parameter(detail));
+        }
+
+        if !request.ignores_limits {
+            self.catalog.check_indexable(&id.bucket, request.value.as_ref())?;
         }
 
         let mut rules = request.rules(self.catalog.rules_of(&id.bucket));

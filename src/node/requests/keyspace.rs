@@ -11,7 +11,7 @@ use crate::dynamo::coordinator::{ListMode, ListPlan};
 use crate::features::cache::Source;
 use crate::features::transactions::scan_plan;
 use crate::kv::keyspace::{KeyCount, KeyRange, Keys, Keyspace, KeyspaceKind};
-use crate::kv::{Error, ErrorCode, ListCursor, ListOptions, MAX_PAGE_KEYS};
+use crate::kv::{Error, ListCursor, ListOptions, MAX_PAGE_KEYS};
 use crate::node::Node;
 use crate::node::buckets::guard_rails;
 use crate::node::state::NodeState;
@@ -96,11 +96,6 @@ impl Keyspace for Node {
     }
 }
 
-fn incomplete_error(bucket: &Bucket) -> Error {
-    let detail = format!("too few replicas of {bucket} responded to list all its keys; retry");
-    Error::refused(ErrorCode::QuorumUnavailable, detail)
-}
-
 /// Counts the keys without an expiry, which a listing at the end of time still shows.
 async fn count_lasting(node: &NodeState, bucket: &Bucket, timeout: Duration) -> Result<usize, Error> {
     let fetch = |after| async move {
@@ -112,7 +107,7 @@ async fn count_lasting(node: &NodeState, bucket: &Bucket, timeout: Duration) -> 
     let mut count = 0;
     while let Some(page) = pages.next().await? {
         if !page.gaps.is_empty() {
-            return Err(incomplete_error(bucket));
+            return Err(Error::incomplete_listing(bucket));
         }
         count += page.keys.len();
     }
@@ -128,9 +123,6 @@ async fn stored_keys(requests: &Requests, bucket: &Bucket, range: &KeyRange, tim
     observation.end(&mut result, false);
 
     let page = result?;
-    if !page.gaps.is_empty() {
-        return Err(incomplete_error(bucket));
-    }
     Ok(Keys {
         keys: page.keys.into_iter().map(|listed| listed.view.key.as_bytes().clone()).collect(),
         resume_after: page.cursor.map(|cursor| cursor.start_after(bucket, &range.prefix)).transpose()?,

@@ -22,6 +22,7 @@ use crate::kv::{
 };
 use crate::node::buckets::indexes::find_missed_index;
 use crate::protocol::causality::TokenKeys;
+use crate::protocol::ring::BucketKind;
 use crate::protocol::ring::grouping::Delimiter;
 use crate::protocol::types::{Bucket, Digest, Key, ListRange, Mono, ObjectId, Trace, Wall};
 
@@ -95,7 +96,12 @@ async fn list_at(
         return Err(Error::bad_parameter(detail));
     }
     let bytes = page_bytes(requests, bucket, range, &options);
-    let ListOptions { prefix, limit, values, r, timeout, trace, .. } = options;
+    let ListOptions { prefix, limit, values, r, allow_gaps, timeout, trace, .. } = options;
+    let r = if settings.kind() == BucketKind::Linearizable {
+        r.for_linearizable_listing(settings.effective_n(&layout))
+    } else {
+        r
+    };
 
     // The bounds of a query are terms, so only its prefix can confine it to a group.
     let is_confining = |delimiter: &u8| node.fleet.is_some() && (query.is_none() || prefix.contains(delimiter));
@@ -144,13 +150,16 @@ async fn list_at(
 
     let page = coordinator.list_keys(&plan, range, mode).await?;
     admitted.confirm()?;
+    let gaps = page.gaps.into_iter().map(to_gap).collect();
+    let outline = RangePage { gaps, layout: page.layout, ..RangePage::default() };
+    let RangePage { gaps, layout, .. } = if allow_gaps { outline } else { outline.without_gaps(bucket)? };
+
     let keys = page
         .keys
         .into_iter()
         .map(|(position, found)| (position, Some(found).filter(|found| found.siblings > 0)))
         .collect();
-    let gaps = page.gaps.into_iter().map(to_gap).collect();
-    Ok(RangePage { gaps, layout: page.layout, ..builder.build(keys, page.upto).await? })
+    Ok(RangePage { gaps, layout, ..builder.build(keys, page.upto).await? })
 }
 
 /// Returns the size of keys and values at which a page ends.

@@ -70,7 +70,7 @@ impl StoreRequests {
         }
 
         let tokens = tokens_of(&keys, id, wrote.generation, object);
-        let answer = request.update_answer(object, tokens, wrote.counted, self.node.peers.clock().now().earliest());
+        let answer = request.update_answer(object, tokens, wrote.counted);
         Ok(WriteAnswer { replayed: wrote.replayed, explain: with_trace_id(options.trace, wrote.explain), ..answer })
     }
 

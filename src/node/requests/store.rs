@@ -17,7 +17,7 @@ use crate::protocol::causality::{ExpiryChange, Object, Payload, Supersedes, Toke
 use crate::protocol::pacing::Sampler;
 use crate::protocol::quorum::{Explain, Level};
 use crate::protocol::types::retry::FirstAttempt;
-use crate::protocol::types::{ObjectId, Trace};
+use crate::protocol::types::{ObjectId, Trace, Wall};
 
 /// The service for buckets of siblings, last writes and mergeable values.
 pub(super) struct StoreRequests {
@@ -71,6 +71,10 @@ impl StoreRequests {
         rules: BucketRules,
     ) -> Result<WriteAnswer, Error> {
         request.check_touch_has_expiry(rules.ttl)?;
+        if !request.ignores_limits {
+            self.catalog.check_indexable(&request.id.bucket, request.value.as_ref())?;
+        }
+
         let now = self.node.peers.clock().now().estimate();
         let StoredExpiry { change: expiry, ttl, at } = request.expiry_in_store(rules.ttl, now);
         // A touch is validated and routed like a put.
@@ -106,14 +110,15 @@ impl StoreRequests {
             ..quorum_write(&keys, id, payload, expiry, options, &rules)?
         };
 
+        // The response must show the new value, even if that expires while the write is in flight.
+        let began = self.node.peers.clock().now().earliest();
         let mut wrote = self.node.coordinator.admit_write(id, write).await?;
         admitted.confirm()?;
         wrote.explain = with_trace_id(options.trace, wrote.explain);
-        Ok(self.write_response(&keys, id, wrote))
+        Ok(Self::write_response(&keys, id, wrote, began))
     }
 
-    fn write_response(&self, keys: &TokenKeys, id: &ObjectId, wrote: CoordinatedWrite) -> WriteAnswer {
-        let now = self.node.peers.clock().now().earliest();
+    fn write_response(keys: &TokenKeys, id: &ObjectId, wrote: CoordinatedWrite, now: Wall) -> WriteAnswer {
         // A context must cover only values that the client has seen.
         let shown = wrote.alone || wrote.object.is_some();
         let (context, floor) = keys.sign_both(id, wrote.generation, &wrote.context);

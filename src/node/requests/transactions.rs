@@ -54,6 +54,9 @@ pub(super) async fn transact(atomic: &AtomicRequests, request: TransactionReques
         return Err(not_linearizable_error(bucket));
     }
     request.check_expiries(|| atomic.node.estimated_time())?;
+    for (_, operation) in &request.operations {
+        atomic.catalog.check_indexable(bucket, operation.value())?;
+    }
 
     let mut timeout = request.timeout;
     let first_attempt = retry::first_attempt(&atomic.node, request.retry_age, &mut timeout).await;

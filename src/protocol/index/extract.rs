@@ -10,10 +10,16 @@ use serde_json::value::RawValue;
 use super::spec::{IndexVersion, WILDCARD};
 use super::term::Term;
 
-/// Number of an array's elements that are indexed, and of one value's rows.
+/// Number of an array's elements that are indexed, and of one value's rows. It bounds the cost of a write. A client
+/// cannot write a value with more, and a replica that has one refuses queries.
 pub(crate) const MAX_ELEMENTS: usize = 1000;
 /// The start of the content types of Redis collections. Their JSON is replaced by pages as they grow.
 const COLLECTION_TYPES: &str = "application/vnd.quorate.";
+
+/// Returns whether a value is long enough to have too many elements. Each takes a byte and a comma.
+pub(crate) const fn may_exceed_max_elements(value: &[u8]) -> bool {
+    value.len() > 2 * MAX_ELEMENTS
+}
 
 /// The member names or array positions on the way to a field.
 pub(super) type Path = Vec<String>;

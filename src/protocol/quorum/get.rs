@@ -624,7 +624,7 @@ impl GetCore {
     fn decide(&mut self, now: Mono) {
         self.phase = Phase::Decided;
         if let Some(recorder) = &mut self.recorder {
-            recorder.decided(now, |id| self.members.iter().any(|m| m.id == id && m.has_responded()));
+            recorder.decided(now, |id| self.tally.has_counted(id));
         }
     }
 }

@@ -115,6 +115,18 @@ impl Level {
         matches!(self, Self::Quorum | Self::All | Self::LocalQuorum | Self::EachQuorum)
     }
 
+    /// Returns whether one response meets the level, whatever the number of replicas.
+    pub(crate) const fn is_one(self) -> bool {
+        matches!(self, Self::LocalOne) || matches!(self.number(), Some(1))
+    }
+
+    /// Returns the level at which to list a linearizable bucket with `n` replicas. Only a level of one asks for a stale
+    /// result, so any other that may be no majority becomes `quorum`.
+    pub(crate) fn for_linearizable_listing(self, n: usize) -> Self {
+        let is_minority = self.number().is_some_and(|count| count > 1 && 2 * count <= n);
+        if is_minority || self == Self::LocalQuorum { Self::Quorum } else { self }
+    }
+
     /// Returns whether the level selects the same replicas from regions `one` and `other`. False only for a `local_`
     /// level and different regions.
     #[must_use]

@@ -370,7 +370,9 @@ impl PutCore {
         }
 
         let instead = |assignment: &&FallbackAssignment| {
-            assignment.state == AckState::Acked && !self.owners.contains(&(assignment.owner, AckState::Acked))
+            assignment.state == AckState::Acked
+                && !self.owners.contains(&(assignment.owner, AckState::Acked))
+                && self.tally.has_counted(assignment.owner)
         };
         let sloppy = u32::try_from(self.assignments.iter().filter(instead).count()).unwrap_or(u32::MAX);
         let counted = Counted { sloppy, ..self.tally.counted() };
@@ -382,12 +384,10 @@ impl PutCore {
 
         self.decided = true;
         if let Some(recorder) = &mut self.recorder {
-            let is_acked_fallback = |id| {
-                self.assignments
-                    .iter()
-                    .any(|assignment| assignment.fallback == id && assignment.state == AckState::Acked)
-            };
-            recorder.decided(now, |id| self.owners.contains(&(id, AckState::Acked)) || is_acked_fallback(id));
+            // The owners in other regions acknowledge a write at a local level too, but do not count.
+            let is_counted_owner = |id| self.owners.contains(&(id, AckState::Acked)) && self.tally.has_counted(id);
+            let is_counted_fallback = |id| self.assignments.iter().filter(instead).any(|it| it.fallback == id);
+            recorder.decided(now, |id| is_counted_owner(id) || is_counted_fallback(id));
         }
         Some(action)
     }

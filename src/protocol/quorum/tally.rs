@@ -170,6 +170,13 @@ impl Tally {
         own.all(|(_, vote)| *vote >= Vote::Yes)
     }
 
+    /// Returns whether a response of `member` counts in some group.
+    #[must_use]
+    pub(crate) fn has_counted(&self, member: StoreId) -> bool {
+        let mut all = self.groups().flat_map(|(group, votes)| group.members.iter().zip(votes));
+        all.any(|(id, vote)| *id == member && *vote >= Vote::Yes)
+    }
+
     /// Returns whether querying `member` would help: it has not responded, and one of its groups is short even if all
     /// `pending` members succeed.
     #[must_use]

@@ -23,7 +23,7 @@ pub(super) struct CompactPage<'a> {
     folders: Option<Vec<FolderDocument>>,
     /// Cursor for the next page. Null on the last page.
     cursor: Option<&'a ListCursor>,
-    /// Partitions that could not be read. Their keys are missing from this page.
+    /// With `allow_gaps`, the partitions that could not be read. Their keys are missing from this page.
     gaps: &'a [KeyGap],
     /// Layout version used for the read.
     layout: u64,

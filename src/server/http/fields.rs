@@ -135,6 +135,11 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
     field("begins_with", ValueFormat::Text, "start of the first field that has no `eq`, as a JSON string"),
     field("count", BOOLEAN, "return only the number of keys or rows, up to `limit` (default all)"),
     field(
+        "allow_gaps",
+        BOOLEAN,
+        "omit the partitions that have too few replicas, and name them in `gaps`, instead of failing",
+    ),
+    field(
         "limit",
         ValueFormat::Number(1, 10_000),
         "keys or changes per page (default 1,000); in a streamed key listing, the total (no maximum, default all)",
@@ -245,6 +250,7 @@ pub(super) const LIST: &[&str] = &[
     "values",
     "compact",
     "count",
+    "allow_gaps",
     "consistency",
     "r",
     "timeout",
@@ -317,6 +323,11 @@ const META: FieldSpec = field(
     ValueFormat::Text,
     "user metadata stored with the value, under any name after `Quorate-Meta-`; 2 KiB in total",
 );
+const METADATA: FieldSpec = field(
+    "Quorate-Metadata",
+    ValueFormat::Pattern(BASE64),
+    "further user metadata, as a JSON object in base64url: the entries beyond 64, and those that a header would alter",
+);
 pub(super) const CONSISTENCY: FieldSpec = field("Quorate-Consistency", WRITE_LEVEL, "same as `consistency=`");
 pub(super) const X_CONSISTENCY: FieldSpec = field("X-Consistency-Level", WRITE_LEVEL, "same as `consistency=`");
 pub(super) const R: FieldSpec = field("Quorate-R", LEVEL, "same as `r=`");
@@ -382,6 +393,7 @@ pub(super) const PUT_REQUEST_HEADERS: &[FieldSpec] = &[
     IF_VERSION_MATCHES,
     IF_NO_VALUE,
     META,
+    METADATA,
     INHERIT,
     UPDATE_LEASE,
     ROLE,
@@ -470,6 +482,7 @@ pub(super) const COMMON_RESPONSE_HEADERS: &[FieldSpec] = &[
 /// Possible headers of an object response. `Quorate-Meta-*` and `Quorate-Expires-At` accompany a value.
 pub(super) const OBJECT_RESPONSE_HEADERS: &[FieldSpec] = &[
     field("Quorate-Expires-At", ValueFormat::Text, "when the value expires"),
+    METADATA,
     field("Last-Modified", ValueFormat::Text, "write time on the coordinator's clock; for display only"),
     field("Quorate-Context", TOKEN, "context for the next write; omitted unless the response shows all siblings"),
     RESPONSE_FLOOR,

@@ -40,11 +40,12 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     if is_count && options.values {
         return Err(Problem::bad_parameter("a count has no values; remove count or values"));
     }
+    if is_count && options.allow_gaps {
+        return Err(Problem::bad_parameter("a count cannot report gaps; remove count or allow_gaps"));
+    }
     let range = ListRange { repairs_deletes: repairs_deletes(&call.parts.headers)?, ..call.query.list_range()? };
     api.wait_for_settings(&bucket).await?;
-    // A query or a range within one group is a read like any other, so it has the bucket's level.
-    let is_read = range.index.is_some() || range.is_in_one_group(&options, group_by(api, &bucket));
-    let r = if is_read { call.query.read_level(api.limits_of(&bucket).r)? } else { options.r };
+    let r = call.query.read_level(api.limits_of(&bucket).r)?;
     let options = ListOptions { r, trace: call.begun.trace(&call.parts.headers), ..options };
     let is_compact = call.query.flag("compact")?;
     let to_head = call.parts.method == Method::HEAD;
@@ -105,7 +106,7 @@ async fn count(
         options.limit = (limit - count).min(MAX_PAGE_KEYS as u64) as usize;
         let page = match fetch_page(api, bucket, range, &options).await {
             Err(error) if error.is_rate_limited() && count > 0 => break,
-            fetched => fetched?.0.without_gaps(bucket)?,
+            fetched => fetched?.0,
         };
         count += page.entry_count() as u64;
         options.cursor = page.cursor;

@@ -195,6 +195,7 @@ impl<'a> Query<'a> {
             cursor: self.get("cursor").map(|text| ListCursor(text.to_owned())),
             values: self.flag("values")?,
             r: self.level("r", default.r)?,
+            allow_gaps: self.flag("allow_gaps")?,
             timeout: self.timeout(default.timeout)?,
             trace: None,
         };
@@ -487,28 +488,17 @@ pub(super) fn attempt_lookup(headers: &HeaderMap, one_round_trip: Option<bool>) 
     })
 }
 
-/// Rejects a value from a JSON body whose content type or metadata could not be returned as GET response headers.
+/// Rejects a value from a JSON body whose content type could not be returned as a header.
 pub(crate) fn check_header_safe(value: &Value) -> Result<(), Error> {
     let is_header = |text: &str| HeaderValue::from_str(text).is_ok();
     if value.content_type.as_ref().is_some_and(|kind| kind.len() > MAX_CONTENT_TYPE || !is_header(kind)) {
         let detail = format!("content_type must be at most {MAX_CONTENT_TYPE} bytes, without control characters");
         return Err(Error::bad_parameter(detail));
     }
-    // Header names are always received in lower case.
-    let is_name = |name: &str| HeaderName::from_bytes(name.as_bytes()).is_ok_and(|header| header.as_str() == name);
-    match value.meta.iter().find(|(name, text)| !is_name(name) || !is_header(text)) {
-        None => Ok(()),
-        Some((name, _)) => {
-            let name: String = name.chars().take(64).collect();
-            Err(Error::bad_parameter(format!(
-                "meta {name:?}: the name must be a lower case header name, and the value must have no control \
-                 characters"
-            )))
-        }
-    }
+    Ok(())
 }
 
-/// Builds a value from the body, `Content-Type` and `Quorate-Meta-*` headers. The metadata limit is that of the
+/// Builds a value from the body, `Content-Type` and the metadata headers. The metadata limit is that of the
 /// key-value API.
 pub(super) fn value(headers: &HeaderMap, bytes: Bytes) -> Result<Value, Problem> {
     let mut value = Value::from(bytes);
@@ -518,7 +508,11 @@ pub(super) fn value(headers: &HeaderMap, bytes: Bytes) -> Result<Value, Problem>
         }
         value.content_type = Some(media_type.to_owned());
     }
-    let mut size = 0;
+
+    if let Some(text) = header_text(headers, wire::meta::METADATA)? {
+        let invalid = || Problem::bad_parameter("Quorate-Metadata must be a JSON object of strings, in base64url");
+        value.meta = wire::meta::decode(text).ok_or_else(invalid)?;
+    }
     for name in headers.keys().map(HeaderName::as_str) {
         let Some(short) = name.strip_prefix(wire::META_PREFIX) else {
             continue;
@@ -529,11 +523,14 @@ pub(super) fn value(headers: &HeaderMap, bytes: Bytes) -> Result<Value, Problem>
         let Some(content) = header_text(headers, name)? else {
             continue;
         };
-        size += short.len() + content.len();
-        value.meta.insert(short.to_owned(), content.to_owned());
+        if value.meta.insert(short.to_owned(), content.to_owned()).is_some() {
+            return Err(Problem::bad_parameter(format!("Quorate-Metadata repeats the header {name}; send only one")));
+        }
     }
+
+    let size: usize = value.meta.iter().map(|(name, content)| name.len() + content.len()).sum();
     if size > wire::MAX_META {
-        let detail = format!("Quorate-Meta-* headers must total at most {} bytes, got {size}", wire::MAX_META);
+        let detail = format!("metadata names and values must total at most {} bytes, got {size}", wire::MAX_META);
         return Err(Problem::headers_too_large(detail));
     }
     Ok(value)
@@ -544,20 +541,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metadata_that_is_not_a_valid_header_is_rejected() {
-        let described = |kind: &str, meta: [(&str, &str); 1]| Value {
-            content_type: Some(kind.to_owned()),
-            meta: meta.into_iter().map(|(name, text)| (name.to_owned(), text.to_owned())).collect(),
-            ..Value::default()
-        };
-        assert!(check_header_safe(&described("text/plain", [("colour", "light blue")])).is_ok());
-        for invalid in [("Colour", "x"), ("", "x"), ("a b", "x"), ("a", "x\ny")] {
-            let refused = check_header_safe(&described("text/plain", [invalid])).unwrap_err();
-            assert!(refused.detail.contains("lower case"), "{invalid:?}");
-        }
+    fn content_type_that_is_not_a_valid_header_is_rejected() {
+        let described = |kind: &str| Value { content_type: Some(kind.to_owned()), ..Value::default() };
+        assert!(check_header_safe(&described("text/plain")).is_ok());
         for invalid in ["a\nb", &"x".repeat(256)] {
-            let refused = check_header_safe(&described(invalid, [("a", "b")])).unwrap_err();
-            assert!(refused.detail.contains("at most 255 bytes"));
+            assert!(check_header_safe(&described(invalid)).unwrap_err().detail.contains("at most 255 bytes"));
         }
     }
 

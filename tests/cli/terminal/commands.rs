@@ -280,7 +280,7 @@ const NODE_DOWN: &[Case] = &[
     expect_exit(0, "put greetings tea 'while n3 is dead'"),
     expect_exit(4, "put greetings tea hello -w all"),
     expect_exit(4, "get greetings tea -r all"),
-    expect_exit(4, "keys greetings -r all"),
+    expect_exit(4, "keys greetings -r all --allow-gaps"),
     expect_exit(0, "where greetings tea"),
     expect_exit(0, "hints"),
     expect_exit(1, "hints wait --timeout 200ms"),

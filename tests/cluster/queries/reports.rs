@@ -30,10 +30,11 @@ async fn entries_count_toward_the_quota_until_they_are_dropped() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_describes_the_current_values_also_after_a_kill() {
     let _cpu = cpu::shared().await;
-    let mut app = App::with_index(&["/n"]).await;
+    let mut app = App::start(&[]).await;
+    app.fill("long", 2, &json!({"n": vec![1; 1001]}), "never").await;
+    app.create_index("b", &["/n"]).await;
     app.fill("k", 100, &json!({"m": 1}), "never").await;
     app.fill("k", 93, &json!({"n": 1}), "never").await;
-    app.fill("long", 2, &json!({"n": vec![1; 1001]}), "never").await;
     app.fill("empty", 3, &json!({"n": []}), "never").await;
     let before = app.members("b").await;
     for member in &before {

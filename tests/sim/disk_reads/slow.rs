@@ -61,7 +61,8 @@ fn listing_of_values_returns_shorter_pages_and_reads_few_records_per_job() {
         meter.lock().unwrap().object_time = Duration::from_millis(2);
         meter.lock().unwrap().max_job_objects = 0;
 
-        let options = ListOptions { values: true, limit: 1000, timeout: TIMEOUT, ..ListOptions::default() };
+        let options =
+            ListOptions { values: true, r: Level::One, limit: 1000, timeout: TIMEOUT, ..ListOptions::default() };
         let mut page = kv.list(bucket(), options.clone()).await.unwrap();
         let mut listed = keys_of(&page);
         assert_eq!(listed, keys[..1000]);

@@ -178,7 +178,13 @@ fn node_that_missed_the_creation_never_reports_the_index_as_unknown() {
             wait_for(&world, |status| status.ready).await;
             world.cluster.resume(2);
             let range = ListRange::default().with_index(IndexQuery::new(INDEX));
-            let rows = all_pages(&world.cluster.node(2).unwrap(), bucket(), &range, ListOptions::default()).await;
+            let rows = all_pages(
+                &world.cluster.node(2).unwrap(),
+                bucket(),
+                &range,
+                ListOptions { r: Level::One, ..ListOptions::default() },
+            )
+            .await;
             assert_ne!(rows.err().map(|error| error.code), Some(ErrorCode::NotKnown));
         });
     }

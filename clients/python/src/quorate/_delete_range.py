@@ -1,5 +1,6 @@
 """The plan that deletes a prefix or range, page by page."""
 
+from types import EllipsisType
 from typing import Any, TypedDict
 
 import httpx
@@ -25,18 +26,22 @@ def _decode(response: httpx.Response) -> tuple[int, str | None]:
 
 
 def delete_range(
-    bucket: BucketCore[Any], options: DeleteRangeOptions, *, prefix: Key, start: Key = "", end: Key | None = None
+    bucket: BucketCore[Any], options: DeleteRangeOptions, *, prefix: Key, start: Key = "", end: Key | EllipsisType = ...
 ) -> Plan[int]:
     given = bucket.defaults | checked(options, DeleteRangeOptions)
+    for name, bound in (("prefix", prefix), ("start", start), ("end", end)):
+        # A bound that is None by mistake must not widen the range.
+        if bound is None:
+            raise TypeError(f"{name} must be str or bytes, got None; omit a bound that should not apply")
     query = {
         "prefix_b64": wire.encode_key(prefix, is_prefix=True) or None,
         "start_b64": wire.encode_key(start, is_prefix=True) or None,
-        "end_b64": None if end is None else wire.encode_key(end),
+        "end_b64": None if end is ... else wire.encode_key(end),
         "limit": given.get("page_size"),
         "r": given.get("r"),
         "w": given.get("w"),
     }
-    if not (prefix or start or end):
+    if not (prefix or start) and end is ...:
         raise ValueError("a delete needs a non-empty prefix, start or end; to delete all keys, purge the bucket")
     request = wire.Request("DELETE", f"/v1/buckets/{bucket.name}/keys", writes=True)
     request.query = {name: value for name, value in query.items() if value is not None}

@@ -73,6 +73,7 @@ class ErrorReason(StrEnum):
     DATA_LOST = auto()
     DECOMMISSIONED = auto()
     DISK_STALLED = auto()
+    INCOMPLETE_LISTING = auto()
     NEEDS_PATCH = auto()
     NOT_AN_INTEGER = auto()
     NOT_LINEARIZABLE = auto()
@@ -165,6 +166,8 @@ class Failure:
             return ConditionFailedError(self)
         if self.code is ErrorCode.CURSOR_EXPIRED:
             return CursorExpiredError(self)
+        if self.reason is ErrorReason.INCOMPLETE_LISTING:
+            return IncompleteListingError(self)
         return NotAppliedError(self)
 
     @property
@@ -241,15 +244,12 @@ class SiblingsError(QuorateError):
     """An attempt to get the one value of a key that has several."""
 
 
-class IncompleteListingError(QuorateError):
-    """A listing that would omit keys, because some partitions have too few reachable replicas."""
-
-    explain: Explain | None = None
-    """With `explain=True`, the report of the incomplete page."""
+class IncompleteListingError(NotAppliedError):
+    """A listing or count that would omit keys, because some partitions have too few reachable replicas."""
 
 
 class IndexNotReadyError(QuorateError):
-    """An index that was created, but did not become ready in time. Its build continues."""
+    """An index that was created, but is not ready: its build continues, or a value has too many array elements."""
 
 
 class LockLostError(QuorateError):

@@ -31,7 +31,7 @@ class IndexProgress:
     not_indexed: int
     """The member's current values that have no row, unless an empty array is the only cause."""
     truncated: int
-    """The member's values that have array elements beyond the 1,000th, which are not indexed."""
+    """The member's values with more than 1,000 array elements. Queries fail until they are shortened or deleted."""
     bytes: int
     """The size of the member's index entries."""
     counted: bool
@@ -90,6 +90,12 @@ def ensure_index(
     polls = 0
     cause: RequestError | None = None
     while not status.ready:
+        is_building = any(member.state == "building" for member in status.members)
+        if not is_building and any(member.truncated for member in status.members):
+            raise IndexNotReadyError(
+                f"index {name} of bucket {bucket.name} answers no queries, because some values have more than 1,000 "
+                "array elements; shorten or delete them, or drop the index"
+            )
         polls += 1
         delay = backoff(polls) + (cause.retry_after if cause else 0)
         if time.monotonic() + delay >= deadline:

@@ -11,7 +11,7 @@ import httpx
 from . import _wire as wire
 from ._bucket import BucketCore
 from ._codecs import Codec
-from ._errors import IncompleteListingError, RequestError
+from ._errors import RequestError
 from ._explain import Explain, decode_explain
 from ._folders import FolderOptions, encode_delimiter, keys_and_folders
 from ._operations import Duration, Key, Level, ReadOptions, checked
@@ -134,8 +134,7 @@ class Pages(Stream[Item], Generic[T, Item]):
                 self._query[f"{bound}_b64"] = wire.encode_key(self._options[bound], is_prefix=True)
         if "delimiter" in self._options:
             self._query["delimiter_b64"] = encode_delimiter(self._options["delimiter"])
-        if self._options.get("reverse"):
-            self._query["reverse"] = True
+        self._query |= {flag: True for flag in ("reverse", "allow_gaps") if self._options.get(flag)}
         self._left: int | None = self._options.get("limit")
         self.is_done = self._left == 0
 
@@ -182,22 +181,14 @@ class Pages(Stream[Item], Generic[T, Item]):
         self.is_done = cursor is None or self._left == 0
 
     def _request(self) -> Plan[list[Item]]:
-        def decode(response: httpx.Response) -> tuple[list[Item], str | None, list[int], Explain | None]:
+        def decode(response: httpx.Response) -> tuple[list[Item], str | None]:
             page = response.json()
-            missing = [partition for gap in page["gaps"] for partition in gap["partitions"]]
-            explain = decode_explain(page.get("explain"))
             items = keys_and_folders(page, reverse="reverse" in self._query)
-            return self._decode(items, explain), page["cursor"], missing, explain
+            return self._decode(items, decode_explain(page.get("explain"))), page["cursor"]
 
         if self._left is not None:
             self._query["limit"] = min(self._left, self._options.get("page_size") or _PAGE_SIZE)
-        entries, cursor, missing, explain = yield from self._call(decode)
-        if missing and not self._options.get("allow_gaps"):
-            error = IncompleteListingError(
-                f"{len(missing)} partitions have too few reachable replicas; list again later, or pass allow_gaps=True"
-            )
-            error.explain = explain
-            raise error
+        entries, cursor = yield from self._call(decode)
         self._advance(len(entries), cursor)
         return entries
 

@@ -4,6 +4,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from types import EllipsisType
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
 from ._batch import BatchResult, batch
@@ -171,11 +172,11 @@ class Bucket(Generic[T]):
         return self._client._run(delete_range(self._core, options, prefix=prefix))
 
     def delete_range(
-        self, start: Key = "", end: Key | None = None, *, prefix: Key = "", **options: Unpack[DeleteRangeOptions]
+        self, start: Key = "", end: Key | EllipsisType = ..., *, prefix: Key = "", **options: Unpack[DeleteRangeOptions]
     ) -> int:
         """Deletes the keys from `start` and below `end`, and returns their number. It is not atomic.
 
-        An empty `start` or `prefix`, or an `end` of `None`, excludes no key.
+        Omit a bound that should not apply: `None` is an error. An empty `start` or `prefix` excludes no key.
         """
         return self._client._run(delete_range(self._core, options, prefix=prefix, start=start, end=end))
 

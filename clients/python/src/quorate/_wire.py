@@ -30,6 +30,8 @@ FIRST_ATTEMPT = {"quorate-attempt": "first"}
 _MAX_KEY_BYTES = 1024
 _PARAMETERS = ("key_b64", "r", "w", "sloppy", "durable", "ttl", "expires_at", "repair")
 # A document has one of these only if it is true, so other code can test for its name.
+# A node, like many proxies, accepts fewer than 100 headers.
+_MAX_META_HEADERS = 64
 _FLAGS = ("keep_ttl", "touch", "one_round_trip", "overwrite")
 _PATCH_PARTS = ("add", "remove", "set", "increment", "clear")
 _HEADERS = {
@@ -106,8 +108,12 @@ def decode_key(text: str) -> Key:
         return data
 
 
+def _fits_header(value: str) -> bool:
+    return value == value.strip(" ") and not re.search(r"[\x00-\x1f\x7f]", value)
+
+
 def check_header(name: str, value: str) -> None:
-    if not isinstance(value, str) or value != value.strip(" ") or re.search(r"[\x00-\x1f\x7f]", value):
+    if not isinstance(value, str) or not _fits_header(value):
         raise ValueError(f"{name} must be a str without control characters or surrounding spaces")
 
 
@@ -145,11 +151,18 @@ def encode_operation(operation: Operation[T], codec: Codec[T], defaults: Mapping
             document[name] = dict(value)
         elif name in ("context", "content_type", "if_match", "idempotency_key"):
             check_header(name, value)
-    for name, value in document.get("meta", {}).items():
-        if not re.fullmatch(r"[a-z0-9!#$%&'*+.^_`|~-]+", name):
-            raise ValueError(f"a metadata name must be a lower-case HTTP header name, got {name!r}")
-        check_header(f"metadata {name!r}", value)
+    if not all(isinstance(text, str) for item in document.get("meta", {}).items() for text in item):
+        raise TypeError("the names and values of meta must be str")
     return document
+
+
+def _meta_headers(meta: Mapping[str, str]) -> dict[str, str]:
+    """Gives each entry a header, unless HTTP would alter or refuse one of them."""
+    if len(meta) <= _MAX_META_HEADERS and all(
+        re.fullmatch(r"[a-z0-9!#$%&'*+.^_`|~-]+", name) and _fits_header(value) for name, value in meta.items()
+    ):
+        return {f"quorate-meta-{name}": value for name, value in meta.items()}
+    return {"quorate-metadata": to_base64(json.dumps(meta, ensure_ascii=False, separators=(",", ":")).encode())}
 
 
 def object_request(bucket: str, document: Document) -> Request:
@@ -161,7 +174,7 @@ def object_request(bucket: str, document: Document) -> Request:
     request.is_optional = document.get("is_optional", False)
     request.query = {name: document[name] for name in _PARAMETERS + _FLAGS if name in document}
     request.headers = {header: document[name] for name, header in _HEADERS.items() if name in document}
-    request.headers |= {f"quorate-meta-{name}": value for name, value in document.get("meta", {}).items()}
+    request.headers |= _meta_headers(document.get("meta", {}))
     if request.writes and request.idempotency_key is None:
         request.headers |= FIRST_ATTEMPT
     if etag := document.get("if_match"):

@@ -118,8 +118,14 @@ pub(crate) async fn has_keys(
     prefix: &str,
     timeout: Duration,
 ) -> Result<bool, Failure> {
-    let options =
-        ListOptions { prefix: prefix.to_owned().into(), limit: 1, r: Level::Quorum, timeout, ..ListOptions::default() };
+    let options = ListOptions {
+        prefix: prefix.to_owned().into(),
+        limit: 1,
+        r: Level::Quorum,
+        allow_gaps: true,
+        timeout,
+        ..ListOptions::default()
+    };
     let fetch = |cursor| client.list(bucket.clone(), ListOptions { cursor, ..options.clone() });
     let mut pages = Pages::new(None, fetch, |page| page.cursor.clone().map(Some));
     while let Some(page) = pages.next().await.map_err(Failure::from_read_error)? {

@@ -31,7 +31,8 @@ Examples:
 
 const SHOW: &str = "\
 NOT INDEXED counts the member's values that are not JSON, lack a field, or have two arrays among the fields. TRUNCATED
-counts those of which only the first 1,000 array elements are indexed. A + means that the member is still counting.
+counts those with more than 1,000 array elements, and queries fail until they are shortened or deleted. A + means that
+the member is still counting.
 
 Examples:
   quorate index show orders by-status";

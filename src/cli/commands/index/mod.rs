@@ -101,6 +101,7 @@ async fn create(indexes: &BucketIndexes<'_>, args: CreateArgs) -> Result<(), Fai
         if status.ready || !args.wait {
             return print_status(&status, args.index.target.connection.output);
         }
+        status.check_can_become_ready().map_err(|error| Failure::general(error.detail, ""))?;
         let progress = status.members.iter().map(progress_label).collect::<Vec<_>>().join(", ");
         if progress != reported {
             note(&format!("building: {progress}"));

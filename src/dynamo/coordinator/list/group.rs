@@ -223,7 +223,7 @@ impl<'a> GroupRead<'a> {
         let needs_read = match &found.object {
             // The replica that sends objects has left out an expired one, which therefore has no lock or promise.
             None if found.siblings == 0 => self.located.route.live.len() > 1,
-            None => self.needs_objects(),
+            None => self.needs_objects() || self.rules.hides_winner(&found),
             Some(object) => self.is_linearizable && !is_chosen(object, &self.located.snapshot),
         };
         if !is_agreed || needs_read {

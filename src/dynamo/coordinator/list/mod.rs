@@ -1,13 +1,14 @@
 //! Key listing: performs the I/O and runs the timers for the [`ListCore`] state machine.
 //!
 //! Listing uses the same layout as GET. Each replica checks, per partition, that it is a fully synced owner in that
-//! layout. If a page has gaps and a newer layout has become known, the page is rebuilt. It is also rebuilt once if
-//! replicas timed out and the caller has more time to give them ([`CallLimit`]).
+//! layout. A page that has gaps is rebuilt if a newer layout has become known, or a member has returned or is joining. It
+//! is also rebuilt once if replicas timed out and the caller has more time to give them ([`CallLimit`]).
 //!
-//! With R > 1, replicas send whole objects, tombstones included, and the coordinator merges them. A key deleted on only
-//! one replica is therefore not listed. If a GC epoch was sealed between two replies, one replica may have dropped a
-//! tombstone that the other reply lacks, so the page is rebuilt. After three attempts those partitions are reported as
-//! gaps.
+//! With R > 1, replicas list their tombstones too, so a key deleted on only one of them is not listed. For a page without
+//! values they send digests, and the caller reads the keys on which those differ. Otherwise, or if many differ, they
+//! send whole objects and the coordinator merges them. If a GC epoch was sealed between two replies, one replica may
+//! have dropped a tombstone that the other reply lacks, so the page is rebuilt. After three attempts and half the
+//! timeout, those partitions are reported as gaps.
 //!
 //! Limits: [`MAX_CONCURRENT_PAGES`] (then 503 `overloaded`), and the caller's key and byte limits per page. Each
 //! replica's share of a page is proportional to the partitions requested from it.
@@ -35,6 +36,7 @@ pub(crate) use self::query::IndexRead;
 pub(in crate::dynamo) use self::serve::ScanOptions;
 use super::pending::Pending;
 use super::replies::{level_error, votes_needed};
+use super::restart_retry::RestartRetry;
 use super::route::Routes;
 use super::state::{Coordinator, Inner};
 use crate::dynamo::cluster::LayoutSnapshot;
@@ -54,8 +56,8 @@ const MAX_REPLY_BYTES: u32 = 4 << 20;
 
 /// Delay before rebuilding a page that raced with a tombstone GC seal.
 const GC_RETRY_DELAY: Duration = Duration::from_millis(5);
-/// Attempts to build a page before partitions that raced with GC are reported as gaps.
-const MAX_ATTEMPTS: u32 = 3;
+/// Least number of attempts to build a page before partitions that raced with GC are reported as gaps.
+const MIN_ATTEMPTS: u32 = 3;
 /// Number of disputed keys above which merging the replicas' objects is cheaper than reading each.
 const MAX_DISPUTED: usize = 64;
 
@@ -140,8 +142,8 @@ pub struct PlannedPage {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ListMode {
     Usual,
-    /// Replicas send no expired values. A key that is expired on one and live on another is listed with no siblings, and the
-    /// caller must read it.
+    /// Replicas send no expired values, and no others that the page does not need. A key that cannot be decided without
+    /// them is listed with no siblings, and the caller must read it.
     WithoutExpired,
     /// Also lists the deleted keys for which some replica still has a value, with no siblings.
     WithDisputed,
@@ -185,6 +187,12 @@ impl ListRules {
             can_cancel: !matches!(kind, BucketKind::Linearizable | BucketKind::LastWriteWins),
         }
     }
+
+    /// Returns whether a key was listed without its object, and has siblings from before its bucket got `mode=lww`.
+    /// Only the object shows whether the winner is a value.
+    const fn hides_winner(&self, found: &FoundKey) -> bool {
+        self.merge.last_write_wins && found.object.is_none() && found.siblings + found.expired > 1
+    }
 }
 
 impl Keys for ListRules {
@@ -207,7 +215,8 @@ impl Keys for ListRules {
             return Some(FoundKey { siblings: if is_disputed { 0 } else { live.siblings }, ..live });
         }
 
-        if self.mode == ListMode::WithoutExpired && !is_equal && reply.iter().any(|found| found.object.is_none()) {
+        let needs_object = |found: &FoundKey| (!is_equal && found.object.is_none()) || self.hides_winner(found);
+        if self.mode == ListMode::WithoutExpired && reply.iter().any(needs_object) {
             let live = reply.into_iter().find(|found| found.siblings > 0)?;
             return Some(FoundKey { siblings: 0, ..live });
         }
@@ -308,8 +317,10 @@ impl Coordinator {
     ) -> Result<PlannedPage, Error> {
         let _admitted = self.admit()?;
         let _page = self.begin_page()?;
-        let deadline = self.now() + plan.timeout;
+        let began = self.now();
+        let deadline = began + plan.timeout;
 
+        let mut restart_retry = RestartRetry::new(began, deadline);
         let mut again = 0;
         let mut limit = CallLimit::Failover;
         loop {
@@ -323,23 +334,27 @@ impl Coordinator {
             }
             self.check_timeouts(&mut page, left)?;
 
+            let has_time = left > plan.timeout / 2;
             if !across.is_empty() {
                 again += 1;
-                if again < MAX_ATTEMPTS && !left.is_zero() {
-                    self.inner.env.clock.sleep(GC_RETRY_DELAY.min(left)).await;
+                if has_time || (again < MIN_ATTEMPTS && !left.is_zero()) {
+                    self.inner.env.clock.sleep((GC_RETRY_DELAY * again).min(left / 2)).await;
                     continue;
                 }
                 mark_as_gaps(&mut page, &across, &rules());
             }
 
-            if mode == ListMode::OnlyKeys
-                && page.keys.iter().filter(|(_, found)| found.siblings == 0).count() > MAX_DISPUTED
-            {
+            let may_merge = mode == ListMode::OnlyKeys || (mode == ListMode::WithoutExpired && has_time);
+            if may_merge && page.keys.iter().filter(|(_, found)| found.siblings == 0).count() > MAX_DISPUTED {
                 mode = ListMode::Usual;
                 continue;
             }
 
-            if !page.gaps.is_empty() && self.can_retry_in_new_layout(&snapshot, deadline) {
+            if !page.gaps.is_empty()
+                && (self.can_retry_in_new_layout(&snapshot, deadline)
+                    || restart_retry.has_member_returned(self)
+                    || self.wait_for_join_retry(&Error::incomplete_listing(&plan.bucket), deadline).await)
+            {
                 continue;
             }
             return Ok(self.finish_page(page, &snapshot));
@@ -382,8 +397,12 @@ impl Coordinator {
 
         let joins = rules.replies > 1 && rules.mode != ListMode::OnlyKeys;
         // A linearizable key's ETag is in its record.
-        let records =
-            rules.mode != ListMode::OnlyKeys && (plan.values || joins || settings.kind() == BucketKind::Linearizable);
+        let shows_objects = plan.values || settings.kind() == BucketKind::Linearizable;
+        let records = match rules.mode {
+            ListMode::OnlyKeys => false,
+            ListMode::WithoutExpired => shows_objects,
+            ListMode::Usual | ListMode::WithDisputed => shows_objects || joins || rules.merge.last_write_wins,
+        };
         let savings =
             ListSavings { omits_expired: joins && rules.mode == ListMode::WithoutExpired, ..ListSavings::default() };
         let call = ListCall::new(self, plan, &rules.range, Arc::clone(snapshot), limit).with_savings(savings);

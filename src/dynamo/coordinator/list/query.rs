@@ -326,7 +326,9 @@ impl<'a> IndexRead<'a> {
         let name = &self.query.index.name;
         let silent = || assignment.gaps.iter().flat_map(|gap| &gap.silent);
         let advice = if silent().any(|(_, reason)| *reason == NoVote::Syncing) {
-            format!("some are still building it or syncing; see `quorate index show {bucket} {name}`")
+            format!(
+                "some are still building it or syncing, or have a value with too many array elements; see `quorate index show {bucket} {name}`"
+            )
         } else {
             "retry with the same cursor".to_owned()
         };

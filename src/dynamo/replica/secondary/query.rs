@@ -246,12 +246,17 @@ impl LocalIndexes<'_> {
             return Err(ReplicaError::Syncing);
         }
 
+        let mut truncated = Vec::new();
+        if !inner.buggify.injects(Bug::QueryUsesUnbuiltIndex) {
+            truncated = index.tallies.lock().maybe_truncated(inner.grid, partitions);
+        }
+        let truncated = truncated.into_iter().map(|partition| (partition, ReplicaError::Syncing));
         if inner.health.is_healthy() {
-            return Ok(Vec::new());
+            return Ok(truncated.collect());
         }
         let unsynced = inner.health.unsynced().into_iter().map(|partition| (partition, ReplicaError::Syncing));
         let damaged = inner.health.quarantined().into_iter().filter(|(_, stored)| index.covers(stored));
-        let all = unsynced.chain(damaged.map(|(partition, _)| (partition, ReplicaError::Damaged)));
+        let all = truncated.chain(unsynced).chain(damaged.map(|(partition, _)| (partition, ReplicaError::Damaged)));
         Ok(all.filter(|(partition, _)| partitions.binary_search(partition).is_ok()).collect())
     }
 }

@@ -3,7 +3,7 @@
 //! Only the partition's storage thread changes a tally, in the same batch as the entries. A row is [`meta_keys::INDEX_TALLIES`] | index ID |
 //! partition. A partition without a valid row has counted nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
@@ -87,13 +87,15 @@ pub(super) struct Tallies {
     id: IndexId,
     pub(super) build: u64,
     by_partition: BTreeMap<PartitionId, Tally>,
+    /// The partitions that are counted and have no truncated value.
+    complete: BTreeSet<PartitionId>,
     /// An upper bound of the times in `expired_through`, which also holds for the entries on disk.
     pub(super) expired_until: Wall,
 }
 
 impl Tallies {
     pub(super) const fn new(id: IndexId, build: u64) -> Self {
-        Self { id, build, by_partition: BTreeMap::new(), expired_until: Wall(0) }
+        Self { id, build, by_partition: BTreeMap::new(), complete: BTreeSet::new(), expired_until: Wall(0) }
     }
 
     pub(super) fn rows(&self) -> Span {
@@ -135,8 +137,22 @@ impl Tallies {
     fn insert(&mut self, partition: PartitionId, tally: Tally) {
         if tally.build == self.build {
             self.expired_until = self.expired_until.max(tally.expired_through.at);
+            if tally.counted_through.is_none() && tally.totals.truncated == 0 {
+                self.complete.insert(partition);
+            } else {
+                self.complete.remove(&partition);
+            }
             self.by_partition.insert(partition, tally);
         }
+    }
+
+    /// Returns those of `partitions` in which a value has array elements without entries, or may have because it is
+    /// not counted yet.
+    pub(super) fn maybe_truncated(&self, grid: Grid, partitions: &[PartitionId]) -> Vec<PartitionId> {
+        if self.complete.len() == grid.q() as usize {
+            return Vec::new();
+        }
+        partitions.iter().copied().filter(|partition| !self.complete.contains(partition)).collect()
     }
 
     /// Returns the position at which counting continues, unless it has ended.

@@ -78,6 +78,17 @@ impl<'a> State<'a> {
         Some(Self::decode(object, object.payloads().find_map(|payload| payload.head_type())?, now))
     }
 
+    /// Returns the time at which an object shows the result of its newest update. That is when the update was applied,
+    /// unless the expiry that it sets had passed by then.
+    pub(crate) fn time_of_result(object: &Object) -> Wall {
+        let newest = object.siblings().iter().filter(|sibling| sibling.is_head()).max_by_key(|head| head.dot.stamp);
+        let Some(head) = newest.and_then(|head| head.payloads.first()) else { return Wall(0) };
+        match head.expires_at {
+            Some(end) if end > LONG_AGO => head.written_at.min(Wall(end.0 - 1)),
+            _ => head.written_at,
+        }
+    }
+
     pub(super) fn decode(object: &'a Object, data_type: DataType, now: Wall) -> Result<Self, RecordError> {
         let mut newest = (Dot::new(ActorId(0), Stamp(0)), Wall(0));
         let mut ledger = None::<Ledger>;

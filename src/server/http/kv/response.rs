@@ -90,9 +90,9 @@ pub(super) fn add_value_headers(headers: &mut Headers, sibling: &SiblingView) {
     if let Some(media_type) = &value.content_type {
         headers.text(header::CONTENT_TYPE, media_type);
     }
-    for (name, content) in &value.meta {
-        if let Ok(name) = HeaderName::try_from(format!("{}{name}", wire::META_PREFIX)) {
-            headers.text(name, content);
+    for (name, content) in wire::meta::to_headers(&value.meta) {
+        if let Ok(name) = HeaderName::try_from(name) {
+            headers.text(name, &content);
         }
     }
 }
