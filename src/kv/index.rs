@@ -130,7 +130,7 @@ pub(crate) fn unknown_index_error(bucket: &Bucket, name: &str) -> Error {
     })
 }
 
-/// Refuses a value that has more array elements than one of `indexes` can hold, because queries would miss the rest.
+/// Refuses a value whose arrays one of `indexes` cannot hold, because queries would miss it.
 pub(crate) fn check_elements<'a>(indexes: impl IntoIterator<Item = &'a Index>, value: &Value) -> Result<(), Error> {
     for Index { name, spec, version, .. } in indexes {
         let mut skipped = Skipped::default();
@@ -141,6 +141,11 @@ pub(crate) fn check_elements<'a>(indexes: impl IntoIterator<Item = &'a Index>, v
                  split it over several keys"
             );
             return Err(Error::refused(ErrorCode::ValueTooLarge, detail));
+        }
+        if skipped.has_two_arrays {
+            let detail =
+                format!("index {name} follows one array, and this value has two in {spec}; index each of them alone");
+            return Err(Error::bad_parameter(detail));
         }
     }
     Ok(())

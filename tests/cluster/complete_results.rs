@@ -88,6 +88,10 @@ async fn query_never_misses_the_end_of_a_long_array() {
     }
     let transaction = json!({"ops": [{"op": "put", "key": "k", "value": elements(1001).to_string()}]});
     expect(&cluster, 0, 413, "POST /v1/buckets/atomic/transaction", transaction).await;
+
+    expect(&cluster, 0, 201, "PUT /v1/buckets/b/indexes/pairs", json!({"fields": ["/x", "/y"]})).await;
+    expect(&cluster, 0, 204, "PUT /v1/kv/b/pair", json!({"x": [1], "y": 2, "z": [3]})).await;
+    expect(&cluster, 0, 400, "PUT /v1/kv/b/pair", json!({"x": [1], "y": [2]})).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

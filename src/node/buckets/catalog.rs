@@ -12,7 +12,7 @@ use crate::kv::index::check_elements;
 use crate::kv::{Error, Value};
 use crate::node::state::NodeState;
 use crate::protocol::causality::BlindWrites;
-use crate::protocol::index::may_exceed_max_elements;
+use crate::protocol::index::may_exceed_array_limits;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::live::PendingStep;
 use crate::protocol::ring::{BucketKind, BucketSettings, Layout};
@@ -69,7 +69,7 @@ impl Catalog {
 
     /// Refuses a value that one of the bucket's indexes could hold only in part.
     pub(crate) fn check_indexable(&self, bucket: &Bucket, value: Option<&Value>) -> Result<(), Error> {
-        let Some(value) = value.filter(|value| may_exceed_max_elements(&value.bytes)) else { return Ok(()) };
+        let Some(value) = value.filter(|value| may_exceed_array_limits(&value.bytes)) else { return Ok(()) };
         check_elements(self.node.newest_layout()?.indexes_of(bucket), value)
     }
 

@@ -16,9 +16,9 @@ pub(crate) const MAX_ELEMENTS: usize = 1000;
 /// The start of the content types of Redis collections. Their JSON is replaced by pages as they grow.
 const COLLECTION_TYPES: &str = "application/vnd.quorate.";
 
-/// Returns whether a value is long enough to have too many elements. Each takes a byte and a comma.
-pub(crate) const fn may_exceed_max_elements(value: &[u8]) -> bool {
-    value.len() > 2 * MAX_ELEMENTS
+/// Returns whether a value may have two arrays, or too many elements, each of which takes a byte and a comma.
+pub(crate) fn may_exceed_array_limits(value: &[u8]) -> bool {
+    value.len() > 2 * MAX_ELEMENTS || value.iter().filter(|byte| **byte == b'[').nth(1).is_some()
 }
 
 /// The member names or array positions on the way to a field.
@@ -36,6 +36,8 @@ pub(crate) struct Skipped {
     /// Values that exceed [`MAX_ELEMENTS`].
     pub(crate) truncated: u64,
     pub(crate) elements: u64,
+    /// Whether the fields of a row lie in two separate arrays.
+    pub(crate) has_two_arrays: bool,
 }
 
 /// A term with its encoding. The rows of an array share those of the other fields, which may be long.
@@ -98,6 +100,7 @@ pub(super) struct Rows {
     found: Vec<Row>,
     skipped_elements: u64,
     is_truncated: bool,
+    has_two_arrays: bool,
 }
 
 impl Rows {
@@ -115,6 +118,7 @@ impl Rows {
         skipped.values += u64::from(!has_fields || rows.found.is_empty() && rows.skipped_elements > 0);
         skipped.truncated += u64::from(rows.is_truncated);
         skipped.elements += rows.skipped_elements;
+        skipped.has_two_arrays |= rows.has_two_arrays;
         rows.found
     }
 
@@ -131,6 +135,7 @@ impl Rows {
             return Some(());
         };
         if fields.iter().filter_map(Field::array).any(|other| !std::ptr::eq(other, array)) {
+            self.has_two_arrays = true;
             return None;
         }
 

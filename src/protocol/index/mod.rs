@@ -15,6 +15,6 @@ pub(crate) use bounds::QueryBounds;
 #[cfg(feature = "http")]
 pub(crate) use bounds::parse_operand;
 pub(crate) use entry::{EntryCodec, MAX_ENTRY_BYTES};
-pub(crate) use extract::{MAX_ELEMENTS, Row, Skipped, may_exceed_max_elements};
+pub(crate) use extract::{MAX_ELEMENTS, Row, Skipped, may_exceed_array_limits};
 pub(crate) use spec::{IndexError, IndexId, IndexVersion, MAX_PER_BUCKET, MAX_PER_CLUSTER, check_name};
 pub use spec::{IndexScope, IndexSpec};

@@ -107,9 +107,12 @@ fn only_version_2_looks_into_arrays_in_any_position() {
 #[test]
 fn misspelt_fields_and_long_arrays_are_reported_and_empty_arrays_are_not() {
     assert_eq!(skipped("/a", &json!({"a": []}), None), Skipped::default());
-    assert_eq!(skipped("/a/*/c", &json!({"a": [{"b": 1}]}), None), Skipped { values: 1, truncated: 0, elements: 1 });
+    assert_eq!(
+        skipped("/a/*/c", &json!({"a": [{"b": 1}]}), None),
+        Skipped { values: 1, elements: 1, ..Skipped::default() }
+    );
     let nested = json!({"a": vec![json!({"b": vec![0; 600]}); 2]});
-    assert_eq!(skipped("/a/*/b", &nested, None), Skipped { values: 0, truncated: 1, elements: 200 });
+    assert_eq!(skipped("/a/*/b", &nested, None), Skipped { truncated: 1, elements: 200, ..Skipped::default() });
 }
 
 #[test]
