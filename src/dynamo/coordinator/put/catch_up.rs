@@ -215,6 +215,12 @@ impl Coordinator {
         Some(OverwriteCheck { read, pairs_meet_quorums: self.pairs_meet_quorums(located, write.w) })
     }
 
+    /// Returns whether an overwrite's lookup has found all that it must replace, so that it needs no second round.
+    pub(super) fn reads_at_write_level(&self, located: &ObjectRoute, write: &QuorumWrite, lookup: Lookup) -> bool {
+        matches!(lookup, Lookup::Required | Lookup::AfterCut)
+            && self.deduplication_read_level(located, write.w) == write.w
+    }
+
     /// Returns whether every quorum at `w` includes this owner, or else each of the others.
     fn pairs_meet_quorums(&self, located: &ObjectRoute, w: Level) -> bool {
         let is_quorum_without = |pair: [StoreId; 2]| {

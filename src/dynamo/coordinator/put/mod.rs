@@ -258,8 +258,11 @@ impl Coordinator {
         let fences = WriteFences(&self.inner.layout_manager);
         fences.pass(&located.id.bucket, located.snapshot.newest(), || deadline).await?;
         let overwrite_check = self.overwrite_check(&located, &write, lookup, caught_up.read.take());
-        let answered =
-            self.start_write(&located, write, overwrite_check, idempotency_claim, guard)?.await.unwrap_or_else(|_| {
+        let has_read = overwrite_check.is_some() && self.reads_at_write_level(&located, &write, lookup);
+        let answered = self
+            .start_write(&located, write, (overwrite_check, has_read), idempotency_claim, guard)?
+            .await
+            .unwrap_or_else(|_| {
                 Err(Error::new(
                     ErrorCode::NotServing,
                     Outcome::Unknown,
@@ -277,7 +280,7 @@ impl Coordinator {
         &self,
         located: &Arc<ObjectRoute>,
         write: QuorumWrite,
-        overwrite_check: Option<OverwriteCheck>,
+        (overwrite_check, has_read): (Option<OverwriteCheck>, bool),
         idempotency_claim: Option<IdempotencyClaim>,
         guard: impl Send + 'static,
     ) -> Result<oneshot::Receiver<Result<Acknowledged, Error>>, Error> {
@@ -300,7 +303,7 @@ impl Coordinator {
             layout_retries: Vec::new(),
             resent: Vec::new(),
             differing: Vec::new(),
-            has_read: false,
+            has_read,
             overwrite_check,
         };
         let replication = Box::pin(async move {
