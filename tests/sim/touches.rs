@@ -80,6 +80,31 @@ async fn touch_survives_a_concurrent_update(time: SimTime, bug: Bug) -> bool {
     survives
 }
 
+#[test]
+fn concurrent_put_does_not_shorten_the_life_of_an_update() {
+    for settings in [json!({"r": "quorum"}), json!({"mode": "lww"})] {
+        sim(1, async |time| {
+            let (world, [first, second, third, _]) = start(time, settings.clone(), None).await;
+            let (updater, other) = (handle(&world, third, "b"), handle(&world, second, "b").ttl(SECOND));
+            updater.put("k", "old").await.unwrap();
+
+            // The put arrives between the update's read and its write.
+            world.delay(third, first, SECOND / 10);
+            world.delay(third, second, SECOND / 100);
+            let put = async {
+                time.sleep(SECOND / 50).await;
+                other.put("k", "brief").await
+            };
+            let (updated, put) =
+                join(updater.update("k", |old| [&old[0], &b" and new"[..]].concat().into()), put).await;
+            assert!(updated.is_ok() && put.is_ok());
+
+            time.sleep(5 * SECOND).await;
+            assert_eq!(world.read(first, key()).await.unwrap(), "old and new", "{settings}");
+        });
+    }
+}
+
 async fn full_key_keeps_a_value_whose_touch_it_missed(time: SimTime, bug: Bug) -> bool {
     let (world, [first, _, third, _]) = start(time, json!({"max_siblings": 2}), bug).await;
     let put = |value: &'static str| WriteRequest::put(key(), value);

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use super::mint::add_dot;
-use super::{Horizon, MergeRules, MintedWrite, Object, Payload, Sibling, Supersedes, Write};
+use super::{Dot, Horizon, MergeRules, MintedWrite, Object, Payload, Sibling, Supersedes, Write};
 use crate::protocol::types::{ActorId, Stamp, Wall};
 
 /// The effect of a write on the key's current expiry.
@@ -21,8 +21,8 @@ pub(crate) enum ExpiryChange {
     Keep = 1,
     /// The current value gets the write's expiry.
     Touch = 2,
-    /// The new value has the expiry of the current one, even if that has passed. The write has the expiry that its client
-    /// read, which applies if the coordinator knows less than the client, or has no value left.
+    /// The new value has the current expiry of the one that its client read, even if that has passed. The write has the
+    /// expiry as it was read, which applies if the coordinator knows less than the client, or no longer has that value.
     Inherit = 3,
     /// Like `Inherit`, but the write has the bucket's TTL, and the later expiry applies. Release 0.8.0 takes this for
     /// `Replace`, which is what it does with such an update itself.
@@ -38,15 +38,28 @@ impl ExpiryChange {
     /// Returns the expiry of the value that `write` adds to `local`.
     pub(crate) fn resolve(self, local: &Object, write: &Write, now: Wall) -> Option<Wall> {
         let own = write.payload.expires_at;
-        let values = local.payloads().filter(|payload| !payload.is_tombstone());
-        let Some(current) = values.max_by_key(|payload| Horizon::of(payload)) else { return own };
-        let is_behind = matches!(&write.supersedes, Supersedes::Covered(read) if !local.context().covers_all(read));
+        let longest_lived = |counts: &dyn Fn(Dot) -> bool| {
+            let payloads =
+                local.siblings.iter().filter(|sibling| counts(sibling.dot)).flat_map(|sibling| &sibling.payloads);
+            payloads.filter(|payload| !payload.is_tombstone()).max_by_key(|payload| Horizon::of(payload))
+        };
+        let later_than_own = |current: &Payload| current.expires_at.zip(own).map(|(current, own)| current.max(own));
 
-        match self {
-            Self::Keep if current.is_live(now) => current.expires_at,
-            // Replicas may have dropped everything that expired at an earlier time.
-            Self::Inherit if !is_behind => current.expires_at.map(|at| at.max(now + Duration::from_millis(1))),
-            Self::Extend if !is_behind => current.expires_at.zip(own).map(|(current, own)| current.max(own)),
+        match (self, &write.supersedes) {
+            (Self::Keep, _) => longest_lived(&|_| true)
+                .filter(|current| current.is_live(now))
+                .map_or(own, |current| current.expires_at),
+            (Self::Inherit | Self::Extend, Supersedes::Covered(read)) if local.context().covers_all(read) => {
+                match longest_lived(&|dot| read.covers(dot)) {
+                    // Replicas may have dropped everything that expired at an earlier time.
+                    Some(seen) if self == Self::Inherit => {
+                        seen.expires_at.map(|at| at.max(now + Duration::from_millis(1)))
+                    }
+                    Some(seen) => later_than_own(seen),
+                    // The write that has replaced the value may have inherited a touch. It must not shorten this one's life.
+                    None => longest_lived(&|_| true).map_or(own, later_than_own),
+                }
+            }
             _ => own,
         }
     }
