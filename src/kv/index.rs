@@ -84,8 +84,8 @@ pub struct IndexProgress {
     pub percent: u32,
     /// The member's values that have no row, because they are not JSON, lack a field or have two arrays among the fields.
     pub not_indexed: u64,
-    /// The member's values that have more than 1,000 array elements in the indexed fields. It refuses queries of their
-    /// partitions until they are shortened or deleted.
+    /// The member's values that have more than 1,000 array elements, or two arrays, in the indexed fields. It refuses
+    /// queries of their partitions until they are shortened or deleted.
     #[serde(default)]
     pub truncated: u64,
     /// The size of the member's entries, before compression.
@@ -135,17 +135,17 @@ pub(crate) fn check_elements<'a>(indexes: impl IntoIterator<Item = &'a Index>, v
     for Index { name, spec, version, .. } in indexes {
         let mut skipped = Skipped::default();
         EntryCodec::new(spec, *version, None).rows(&value.bytes, value.content_type.as_deref(), &mut skipped);
+        if skipped.has_two_arrays {
+            let detail =
+                format!("index {name} follows one array, and this value has two in {spec}; index each of them alone");
+            return Err(Error::bad_parameter(detail));
+        }
         if skipped.truncated > 0 {
             let detail = format!(
                 "index {name} holds at most {MAX_ELEMENTS} array elements of a value, and this one has more in {spec}; \
                  split it over several keys"
             );
             return Err(Error::refused(ErrorCode::ValueTooLarge, detail));
-        }
-        if skipped.has_two_arrays {
-            let detail =
-                format!("index {name} follows one array, and this value has two in {spec}; index each of them alone");
-            return Err(Error::bad_parameter(detail));
         }
     }
     Ok(())

@@ -71,6 +71,12 @@ pub(crate) trait Keyspace: Send + Sync {
     /// Returns the bucket's kind, or an error if the node is not serving it. Does not block.
     fn kind(&self, bucket: &Bucket) -> Result<KeyspaceKind, Error>;
 
+    /// Returns a number that each purge of the bucket changes.
+    fn generation(&self, bucket: &Bucket) -> Option<u64>;
+
+    /// Refuses a value that one of the bucket's indexes could not hold.
+    fn check_indexable(&self, bucket: &Bucket, value: &Bytes) -> Result<(), Error>;
+
     /// Like [`CacheKv::local_hit`](super::cache::CacheKv::local_hit), for a value whose content type is `accepted`.
     fn local_hit_if(&self, bucket: &Bucket, key: &[u8], accepted: fn(Option<&str>) -> bool) -> Option<Bytes>;
 

@@ -92,6 +92,15 @@ async fn query_never_misses_the_end_of_a_long_array() {
     expect(&cluster, 0, 201, "PUT /v1/buckets/b/indexes/pairs", json!({"fields": ["/x", "/y"]})).await;
     expect(&cluster, 0, 204, "PUT /v1/kv/b/pair", json!({"x": [1], "y": 2, "z": [3]})).await;
     expect(&cluster, 0, 400, "PUT /v1/kv/b/pair", json!({"x": [1], "y": [2]})).await;
+
+    // Such a value from before the index closes it too.
+    expect(&cluster, 0, 201, "PUT /v1/buckets/b/indexes/late", json!({"fields": ["/x", "/z"]})).await;
+    let has_noticed = async || {
+        let status = expect(&cluster, 0, 200, "GET /v1/buckets/b/indexes/late", "").await;
+        status["members"].as_array().unwrap().iter().all(|member| member["truncated"] == 1)
+    };
+    until("the index has found the value", has_noticed).await;
+    expect(&cluster, 0, 503, "GET /v1/buckets/b/keys?index=late", "").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -49,6 +49,14 @@ impl Keyspace for Node {
         })
     }
 
+    fn generation(&self, bucket: &Bucket) -> Option<u64> {
+        Some(self.services().state.layout_manager.newest()?.settings(bucket).generation)
+    }
+
+    fn check_indexable(&self, bucket: &Bucket, value: &Bytes) -> Result<(), Error> {
+        self.services().catalog.check_indexable(bucket, Some(&value.clone().into()))
+    }
+
     fn local_hit_if(&self, bucket: &Bucket, key: &[u8], accepted: fn(Option<&str>) -> bool) -> Option<Bytes> {
         let is_draining = self.services().state.is_draining();
         if is_draining || self.services().state.peers.degradation().misses_layout() {

@@ -33,7 +33,7 @@ pub(super) fn path_of(pointer: &str) -> Path {
 pub(crate) struct Skipped {
     /// Values without a row, unless an empty array is the only cause.
     pub(crate) values: u64,
-    /// Values that exceed [`MAX_ELEMENTS`].
+    /// Values that exceed [`MAX_ELEMENTS`], or have two arrays.
     pub(crate) truncated: u64,
     pub(crate) elements: u64,
     /// Whether the fields of a row lie in two separate arrays.
@@ -116,7 +116,7 @@ impl Rows {
         let has_fields = json_of(value, content_type).and_then(|json| rows.add_value(json, paths)).is_some();
 
         skipped.values += u64::from(!has_fields || rows.found.is_empty() && rows.skipped_elements > 0);
-        skipped.truncated += u64::from(rows.is_truncated);
+        skipped.truncated += u64::from(rows.is_truncated || rows.has_two_arrays);
         skipped.elements += rows.skipped_elements;
         skipped.has_two_arrays |= rows.has_two_arrays;
         rows.found

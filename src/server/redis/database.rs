@@ -156,6 +156,17 @@ impl<'a> Session<'a> {
     }
 }
 
+/// Iterates over the arguments that a command stores as whole values.
+fn strings_set_by(call: &Call) -> impl Iterator<Item = &Bytes> {
+    let (first, count) = match call.command.name {
+        "set" | "setnx" | "getset" => (2, 1),
+        "setex" | "psetex" => (3, 1),
+        "mset" | "msetnx" => (2, usize::MAX),
+        _ => (0, 0),
+    };
+    call.args.iter().skip(first).step_by(2).take(count)
+}
+
 impl Database<'_> {
     /// Repeats an operation that fails without effect. It is given the timeout for a read, which grows in case all nodes are
     /// slow.
@@ -195,10 +206,14 @@ impl Database<'_> {
         Ok(ObjectId::new(self.bucket.clone(), Key::new(key.clone())?))
     }
 
-    /// Fails if the bucket's kind cannot serve the command.
+    /// Fails if the bucket's kind cannot serve the command, or one of its indexes cannot hold a string that it sets.
     pub(super) fn check_supports(&self, call: &Call) -> Result<(), Failure> {
         if let Some(data_type) = self.kind.data_type() {
             return self.check_merges(data_type, call);
+        }
+        if self.kind == KeyspaceKind::Linearizable {
+            let check = |value| self.server.node.check_indexable(self.bucket, value).map_err(Failure::of_read);
+            return strings_set_by(call).try_for_each(check);
         }
         if self.kind.is_atomic() || call.command.is_plain(&call.args) {
             return Ok(());

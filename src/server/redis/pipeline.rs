@@ -129,7 +129,7 @@ impl<'a, 'b> Parts<'a, 'b> {
         let database = self.database;
         let first = &calls[0];
         let is_shareable =
-            |call: &&Call| database.kind.is_atomic() || (!call.is_write() && database.check_supports(call).is_ok());
+            |call: &&Call| (database.kind.is_atomic() || !call.is_write()) && database.check_supports(call).is_ok();
         let calls = &calls[..calls.iter().take(self.max_commands).take_while(is_shareable).count()];
         // A cache's copies ignore locks, so a client could see a transaction's later write first.
         if only_key(calls).is_none() && !database.kind.is_cache() && database.has_transactions() {

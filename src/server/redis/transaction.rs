@@ -160,12 +160,14 @@ impl Session<'_> {
         let database = &self.database().await?;
         let mut new = Vec::with_capacity(keys.len());
         database.check_supports(call)?;
+        let generation = self.server.node.generation(self.bucket());
         for keys in keys.chunks(MAX_IN_FLIGHT) {
             let watch =
                 |key: Bytes| async move { database.read(&key, true).await.map(|read| (key, WatchedKey::of(&read))) };
             new.extend(try_join_all(keys.iter().map(|key| (*key).clone()).map(watch).collect::<Vec<_>>()).await?);
         }
-        self.transaction.watch = Watch::Keys(Arc::new(WatchedKeys::new(self.selected, earlier.as_deref(), new)));
+        self.transaction.watch =
+            Watch::Keys(Arc::new(WatchedKeys::new(self.selected, generation, earlier.as_deref(), new)));
         Ok(Reply::OK)
     }
 
@@ -187,6 +189,9 @@ impl Session<'_> {
                 return Err(Failure::Aborted("a command on all keys cannot follow WATCH"));
             }
             Watch::Keys(keys) if keys.has_read_other_version() => return Ok(Reply::NullArray),
+            Watch::Keys(keys) if keys.generation != self.server.node.generation(self.bucket()) => {
+                return Ok(Reply::NullArray);
+            }
             Watch::Keys(keys) => Some(keys),
             Watch::None => None,
         };

@@ -10,6 +10,8 @@ use crate::datatypes::atomic::Version;
 
 pub(super) struct WatchedKeys {
     pub(super) database: usize,
+    /// The bucket's generation at the first `WATCH`. A purge erases the versions that would show a change before it.
+    pub(super) generation: Option<u64>,
     keys: BTreeMap<Bytes, WatchedKey>,
     has_read_other_version: AtomicBool,
 }
@@ -22,10 +24,16 @@ pub(super) struct WatchedKey {
 
 impl WatchedKeys {
     /// Creates the set that has the `earlier` keys and the new ones.
-    pub(super) fn new(database: usize, earlier: Option<&Self>, new: Vec<(Bytes, WatchedKey)>) -> Self {
+    pub(super) fn new(
+        database: usize,
+        generation: Option<u64>,
+        earlier: Option<&Self>,
+        new: Vec<(Bytes, WatchedKey)>,
+    ) -> Self {
         let kept = earlier.into_iter().flat_map(Self::iter).map(|(key, watched)| (key.clone(), *watched));
         let has_read_other_version = earlier.is_some_and(Self::has_read_other_version).into();
-        Self { database, keys: new.into_iter().chain(kept).collect(), has_read_other_version }
+        let generation = earlier.map_or(generation, |earlier| earlier.generation);
+        Self { database, generation, keys: new.into_iter().chain(kept).collect(), has_read_other_version }
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&WatchedKey> {
@@ -53,8 +61,7 @@ impl WatchedKey {
         Self { version: snapshot.version, existed: snapshot.entry.is_some() }
     }
 
-    /// Returns whether the key had only a tombstone. GC or a purge can remove that, which resets the version but is no
-    /// change.
+    /// Returns whether the key had only a tombstone. GC can remove that, which resets the version but is no change.
     pub(super) fn was_deleted(&self) -> bool {
         !self.existed && self.version != Version::default()
     }

@@ -41,19 +41,31 @@ async fn watch_detects_changes_through_another_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn purge_of_a_watched_key_is_a_change_only_if_it_had_a_value() {
+async fn purge_hides_no_change_of_a_watched_key() {
     let _cpu = cpu::shared().await;
     let nodes = cluster(1, |_| {}).await;
     let mut client = connect(&nodes[0]).await;
     let many: String = (0..300).map(|index| format!(" k{index} v")).collect();
-    for (before, queued, result) in
-        [("DEL k", "SET k 2", "[OK]"), ("DEL k", "GET k", "[nil]"), ("GET k", "SET k 2", "nil")]
-    {
-        client
-            .expect(&[(&format!("MSET k 1{many}"), "OK"), (before, "1"), ("WATCH k", "OK"), ("FLUSHALL", "OK")])
-            .await;
-        client.expect(&[("GET k", "nil"), MULTI, (queued, "QUEUED"), ("EXEC", result)]).await;
+    for (before, queued) in [("DEL k", "SET k 2"), ("DEL k", "GET k"), ("GET k", "SET k 2")] {
+        client.expect(&[(&format!("MSET k 1{many}"), "OK"), (before, "1"), ("WATCH k", "OK")]).await;
+        client.expect(&[("SET k 3", "OK"), ("FLUSHALL", "OK"), MULTI, (queued, "QUEUED"), ("EXEC", "nil")]).await;
     }
+    stop(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn string_that_an_index_cannot_hold_is_refused() {
+    let _cpu = cpu::shared().await;
+    let nodes = cluster(1, |_| {}).await;
+    let mut client = connect(&nodes[0]).await;
+    client.expect(&[("SET k [[1],2]", "OK")]).await;
+    let spec = quorate::indexes::IndexSpec::new(["/0", "/1"]);
+    nodes[0].open_bucket("redis0").unwrap().ensure_index("pairs", spec).await.unwrap();
+
+    for command in ["SET k [[1],[2]]", "SETEX k 9 [[1],[2]]", "MSET a 1 k [[1],[2]]"] {
+        assert!(client.call(command).await.contains("follows one array"), "{command}");
+    }
+    client.expect(&[("GET k", "[[1],2]"), ("SET [[1],[2]] 1", "OK")]).await;
     stop(nodes).await;
 }
 

@@ -30,9 +30,9 @@ Examples:
   quorate index list orders -o json";
 
 const SHOW: &str = "\
-NOT INDEXED counts the member's values that are not JSON, lack a field, or have two arrays among the fields. TRUNCATED
-counts those with more than 1,000 array elements, and queries fail until they are shortened or deleted. A + means that
-the member is still counting.
+NOT INDEXED counts the member's values that have no row, as they are not JSON or lack a field. TRUNCATED counts those
+with more than 1,000 array elements or two separate arrays, and queries fail until they are changed or deleted. A + means
+that the member is still counting.
 
 Examples:
   quorate index show orders by-status";

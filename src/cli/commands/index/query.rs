@@ -66,7 +66,9 @@ impl QueryArgs {
         let next = match error.code {
             _ if self.index.is_none() => return failure,
             ErrorCode::NotKnown => "`quorate index create --help` shows how to create it",
-            ErrorCode::QuorumUnavailable => "`quorate index show BUCKET NAME` shows which members are building or down",
+            ErrorCode::QuorumUnavailable => {
+                "`quorate index show BUCKET NAME` shows which members are building or down, or have a TRUNCATED value"
+            }
             _ => return failure,
         };
         failure.with_next(next)
