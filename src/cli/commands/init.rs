@@ -17,7 +17,9 @@ Examples:
 
 pub(super) async fn init(args: AdminArgs) -> Result<(), Failure> {
     let view = admin_client(&args)?.init().await.map_err(|error| match error.code {
-        ErrorCode::Undecided => Failure::new(Exit::Unknown, error.detail, "start all seeds, then run it again"),
+        ErrorCode::Undecided => {
+            Failure::new(Exit::Unknown, error.detail, "start all seeds, then run it against one of them")
+        }
         ErrorCode::LayoutRefused => Failure::general(error.detail, "to rejoin that cluster, start one of its members"),
         _ => Failure::from_write_error(&error),
     })?;

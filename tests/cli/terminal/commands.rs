@@ -222,6 +222,7 @@ const HEALTHY: &[Case] = &[
     expect_exit(0, "drain --node n3 --undo"),
     expect_exit(2, "drain"),
     expect_exit(0, "init"),
+    expect_exit(2, "init n1"),
     expect_exit(0, "confirm-clock --node n3"),
     expect_exit(2, "confirm-clock"),
     expect_exit(0, "bucket list"),
