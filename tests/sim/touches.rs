@@ -90,17 +90,20 @@ fn concurrent_put_does_not_shorten_the_life_of_an_update() {
 
             // The put arrives between the update's read and its write.
             world.delay(third, first, SECOND / 10);
-            world.delay(third, second, SECOND / 100);
+            let (has_read, read) = tokio::sync::oneshot::channel();
+            let update = updater.update("k", |_| {
+                has_read.send(()).unwrap();
+                "new".into()
+            });
             let put = async {
-                time.sleep(SECOND / 50).await;
+                read.await.unwrap();
                 other.put("k", "brief").await
             };
-            let (updated, put) =
-                join(updater.update("k", |old| [&old[0], &b" and new"[..]].concat().into()), put).await;
+            let (updated, put) = join(update, put).await;
             assert!(updated.is_ok() && put.is_ok());
 
             time.sleep(5 * SECOND).await;
-            assert_eq!(world.read(first, key()).await.unwrap(), "old and new", "{settings}");
+            assert_eq!(world.read(first, key()).await.unwrap(), "new", "{settings}");
         });
     }
 }
