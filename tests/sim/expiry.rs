@@ -264,7 +264,7 @@ fn late_write_of_expired_object_is_dropped_again() {
             }
             time.sleep(150 * MINUTE).await;
             cluster.net().set_link(&from, &to, None);
-            assert_eq!(records(&cluster), 0);
+            assert_eq!((records(&cluster), dropped_by(&cluster, 1)), (10, 10), "only n0 waits for a comparison");
             assert_eq!(dropped_by(&cluster, 2), 0, "n2 must not have received the writes yet");
             for key in 0..5 {
                 put(&cluster, 1, &format!("k{key}"), "new", Lifetime::Unsaid).await.unwrap();

@@ -78,14 +78,14 @@ fn older_value_does_not_return_after_the_newer_one_expires() {
 }
 
 #[test]
-fn down_owner_delays_only_the_removal_of_lww_values() {
+fn down_owner_delays_the_removal_of_expired_values() {
     sim(1, |time| async move {
         let world = start(time, None).await;
         kill_and_wait(&world.cluster, &[2]).await;
         put_expiring(&world, BUCKET).await;
         put_expiring(&world, "siblings").await;
         pass_hours(&world).await;
-        assert_eq!([records(&world, 0), records(&world, 1)], [1, 1]);
+        assert_eq!([records(&world, 0), records(&world, 1)], [2, 2]);
         world.revive(2).await;
         time.sleep(5 * MINUTE).await;
         assert_eq!([0, 1, 2].map(|machine| records(&world, machine)), [0; 3]);
