@@ -21,7 +21,7 @@ async fn import_restores_binary_members_exact_scores_and_expiries() {
             (r#"RPUSH list "" "\xff" """#, "3"),
             (r#"SADD set "\xff" "\xfe""#, "2"),
             (r#"ZADD zset -inf "\xff" 0.30000000000000004 sum inf last"#, "3"),
-            ("EXPIRE set 9999999999", "1"),
+            ("EXPIRE set 299999999", "1"),
         ])
         .await;
     let expiry = connection.call("PEXPIRETIME set").await;

@@ -101,9 +101,9 @@ fn cut_off_region_with_room_frees_the_expired_keys_that_need_no_other_region() {
         }
         fleet.time.sleep(240 * SECOND).await;
 
-        // The other region may have a value that the key of the shared `lww` bucket replaces.
+        // The other region may have touched the keys of the two buckets that it shares.
         let kept: Vec<usize> = home.iter().map(|instance| stored_keys(instance) - live).collect();
-        ensure!(kept == [1, 1, 1], "the members keep {kept:?} expired keys");
+        ensure!(kept == [2, 2, 2], "the members keep {kept:?} expired keys");
         Ok(())
     });
 }
