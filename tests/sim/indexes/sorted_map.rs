@@ -102,6 +102,14 @@ impl Field {
         }
     }
 
+    /// Returns two fields of which at most one is an array, because an index refuses a value with two.
+    fn random_pair(entropy: &Entropy) -> [Self; 2] {
+        match [Self::random(entropy), Self::random(entropy)] {
+            [first @ Self::Array(_), Self::Array(_)] => [first, Self::Scalar(any_term(entropy))],
+            pair => pair,
+        }
+    }
+
     fn to_member(&self, entropy: &Entropy, name: &str) -> String {
         let spell = |term: &Term| pick(entropy, TERMS[*term]);
         match self {
@@ -125,16 +133,18 @@ struct Document {
 
 impl Document {
     fn random(entropy: &Entropy) -> Self {
-        let mut fields = [Field::random(entropy), Field::random(entropy)];
+        let mut fields = Field::random_pair(entropy);
         let outer = fields[0].to_member(entropy, "a");
         let inner = fields[1].to_member(entropy, "b");
-        let mut items: Vec<_> =
-            (0..entropy.below(4)).map(|_| [Field::random(entropy), Field::random(entropy)]).collect();
+        // `items` would be a second array in the index of `a` and `x`.
+        let (name, count) =
+            if matches!(fields[0], Field::Array(_)) { ("other", 0) } else { ("items", entropy.below(4)) };
+        let mut items: Vec<_> = (0..count).map(|_| Field::random_pair(entropy)).collect();
         let to_element =
             |[x, y]: &[Field; 2]| format!("{{{}, {}}}", x.to_member(entropy, "x"), y.to_member(entropy, "y"));
         let elements = items.iter().map(to_element).collect::<Vec<_>>().join(", ");
         let id = entropy.u64();
-        let mut text = expand(&format!(r#"{{{outer}, "in": {{{inner}}}, "items": [{elements}], "id": {id}}}"#));
+        let mut text = expand(&format!(r#"{{{outer}, "in": {{{inner}}}, "{name}": [{elements}], "id": {id}}}"#));
         if entropy.chance(0.05) {
             text.pop();
             items.clear();
@@ -148,10 +158,6 @@ impl Document {
         let outer: Vec<_> = index.fields.iter().filter_map(|field| self.fields.get(*field)).collect();
         if outer.len() == index.fields.len() {
             return combine(&outer);
-        }
-        // `items` is the one array that a row may use.
-        if outer.iter().any(|field| matches!(field, Field::Array(_))) {
-            return Vec::new();
         }
         let rows_of = |[x, y]: &[Field; 2]| {
             let all = [&self.fields[0], &self.fields[1], x, y];

@@ -89,7 +89,7 @@ fn no_seed_loses_a_write_in_a_fleet() {
 
 #[test]
 fn no_seed_undoes_a_change_outside_the_period() {
-    let (_, coverage) = sweep(Plan::with_archive, quick_or_full(2, 100));
+    let (_, coverage) = sweep(Plan::with_archive, quick_or_full(4, 100));
     for only_deleted in [false, true] {
         assert!(coverage.total(Event::Undone { only_deleted }) > 0, "no undo would have written a key");
     }
