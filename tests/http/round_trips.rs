@@ -33,6 +33,9 @@ async fn write_skips_its_lookup_only_where_a_merge_cancels_copies_or_the_client_
     ];
     for (number, case @ (bucket, has_context, extra, query, must_read)) in cases.into_iter().enumerate() {
         let path = format!("/v1/kv/{bucket}/{number}?timeout=20s");
+        // Only the coordinator explains its steps, and a write that keeps the expiry goes to the first owner.
+        let owners = cluster.send(0, "GET", &format!("/v1/owners/{bucket}/{number}"), &[], b"").await.json();
+        let node = owners["owners"][0]["node"].as_str().unwrap()[1..].parse::<usize>().unwrap() - 1;
         let absent = cluster.send(0, "GET", &path, &[], b"").await;
         let reads = async |attempt: u32| {
             let key = attempt.to_string();
@@ -40,7 +43,8 @@ async fn write_skips_its_lookup_only_where_a_merge_cancels_copies_or_the_client_
             if has_context {
                 headers.push(("Quorate-Context", absent.header("quorate-context").unwrap()));
             }
-            let written = cluster.send(0, "PUT", &format!("{path}&explain=1&return=body{query}"), &headers, b"v").await;
+            let written =
+                cluster.send(node, "PUT", &format!("{path}&explain=1&return=body{query}"), &headers, b"v").await;
             assert_eq!(written.status, 200, "{case:?}: {}", written.json());
             written.json()["explain"]["steps"]
                 .as_array()
