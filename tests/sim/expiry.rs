@@ -276,7 +276,8 @@ fn late_write_of_expired_object_is_dropped_again() {
                     assert_eq!(value(&read), (key < 5).then_some(&b"new"[..]), "seed {seed}: k{key} at n{index}");
                 }
             }
-            pass_time(&cluster, 120 * MINUTE).await;
+            // The link keeps its order, so n0 and n2 can compare only after its last slow frame.
+            time.sleep(130 * MINUTE).await;
             assert_eq!(records(&cluster), 15, "only the new values may remain");
             assert!(dropped_by(&cluster, 2) > 0, "seed {seed}: the late writes must arrive and be dropped");
             cluster.end();
