@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::client::Client;
-use quorate::kv::{Kv, WriteOptions, WriteRequest};
+use quorate::kv::{ErrorReason, Kv, WriteOptions, WriteRequest};
 
 use super::{BUCKET, NAMES, POLL_INTERVAL, id, number, read_options, start_cluster, sum, wait_until, write_options};
 use crate::support::cpu;
@@ -19,6 +19,8 @@ const INCREMENTS: usize = 640;
 struct Counter {
     results: RefCell<Vec<i64>>,
     retries: Cell<usize>,
+    /// Number of requests whose retry came after the key had forgotten them. Each has counted once or not at all.
+    forgotten: Cell<usize>,
     is_stopping: Cell<bool>,
     /// The clients' timeout, if they are to give up on a paused node soon.
     timeout: Option<Duration>,
@@ -36,14 +38,16 @@ impl Counter {
             let mut attempts = 0;
             let written = loop {
                 match nodes[node].submit(request.clone()).await {
-                    Ok(written) => break written,
+                    Ok(written) => break Some(written),
+                    Err(error) if error.reason() == Some(ErrorReason::RetryTooOld) => break None,
                     Err(error) => assert!(attempts < 3000, "{error:?}"),
                 }
                 (node, attempts) = ((node + 1) % nodes.len(), attempts + 1);
                 pause(POLL_INTERVAL).await;
             };
             self.retries.set(self.retries.get() + attempts);
-            self.results.borrow_mut().push(sum(&written));
+            self.forgotten.set(self.forgotten.get() + usize::from(written.is_none()));
+            self.results.borrow_mut().extend(written.as_ref().map(sum));
         }
     }
 
@@ -94,9 +98,10 @@ async fn count_during(fault: Fault, owner: usize) {
 
     let mut results = counter.results.take();
     results.sort_unstable();
-    let total = i64::try_from(results.len()).unwrap();
-    let wrong = results.iter().zip(1..).find(|(result, expected)| **result != *expected);
-    assert_eq!(wrong, None, "the results must be 1 to {total}, each once");
+    let total = *results.last().unwrap();
+    let requests = i64::try_from(results.len() + counter.forgotten.get()).unwrap();
+    assert!(results[0] >= 1 && results.is_sorted_by(|a, b| a < b), "each result must occur once");
+    assert!(total <= requests, "{requests} requests have counted to {total}");
     assert!(counter.retries.get() > 0, "the failure must interrupt some requests");
     if fault == Fault::Kill {
         servers[victim].start();

@@ -97,8 +97,8 @@ fn no_seed_undoes_a_change_outside_the_period() {
 
 #[test]
 fn no_seed_applies_a_late_copy() {
-    let (count, coverage) = sweep(Plan::with_late_copies, quick_or_full(16, 200));
-    let missing = Kind::ALL.into_iter().filter(|kind| count >= 16 && coverage.total(Event::LateCopy(*kind)) == 0);
+    let (count, coverage) = sweep(Plan::with_late_copies, quick_or_full(24, 200));
+    let missing = Kind::ALL.into_iter().filter(|kind| count >= 24 && coverage.total(Event::LateCopy(*kind)) == 0);
     assert_eq!(missing.collect::<Vec<_>>(), [], "no copy arrived after such a key had been busy");
 }
 
