@@ -228,10 +228,10 @@ mod durable {
 
     #[test]
     fn demo_succeeds_and_cleans_up() {
-        let _cpu = crate::support::cpu::shared_blocking();
+        let _cpu = crate::support::cpu::exclusive_blocking();
         let dir = tempfile::tempdir().unwrap();
         let output = quorate(["demo"]).env("TMPDIR", dir.path()).output().unwrap();
-        assert!(output.status.success(), "{}\n{}", stdout(&output), stderr(&output));
+        assert!(output.status.success(), "{}\n{}", stderr(&output), stdout(&output));
         let shown = stdout(&output);
         assert!(shown.lines().filter(|line| line.starts_with("  ok ")).count() >= 20, "{shown}");
         assert!(shown.lines().filter(|line| line.starts_with("  $ curl")).count() >= 14, "{shown}");
@@ -240,16 +240,17 @@ mod durable {
 
     #[test]
     fn demo_keep_prints_working_endpoints() {
-        let _cpu = crate::support::cpu::shared_blocking();
+        let _cpu = crate::support::cpu::exclusive_blocking();
         let dir = tempfile::tempdir().unwrap();
         let output = quorate(["demo", "--keep"]).env("TMPDIR", dir.path()).output().unwrap();
         let shown = stdout(&output);
-        assert!(output.status.success(), "{shown}\n{}", stderr(&output));
+        assert!(output.status.success(), "{}\n{shown}", stderr(&output));
         let endpoints = shown.lines().find_map(|line| line.trim().strip_prefix("export QUORATE_ENDPOINTS=")).unwrap();
         let status = quorate(["status"]).env("QUORATE_ENDPOINTS", endpoints).output().unwrap();
         let end = shown.lines().find(|line| line.trim().starts_with("kill ")).unwrap();
         assert!(std::process::Command::new("bash").args(["-c", end]).status().unwrap().success());
-        assert!(stdout(&status).contains("Nothing needs attention."), "{}{}", stdout(&status), stderr(&status));
+        let warnings = stdout(&status).split("\n\n").skip(2).collect::<String>();
+        assert!(warnings.contains("Nothing needs attention."), "{warnings}{}", stderr(&status));
         assert!(shown.lines().any(|line| line.contains("Console: http://") && line.ends_with("/console/")), "{shown}");
     }
 

@@ -12,12 +12,16 @@ use crate::cli::support::output::Failure;
 use crate::platform::env::Env;
 
 const NAMES: [&str; 3] = ["alpha", "beta", "gamma"];
+const FIRST_PORT: u16 = 31_000;
+const PORT_GROUPS: u16 = 350;
 
 /// One node, running or not.
 struct Member {
     name: &'static str,
     /// Client, admin, peer and Redis ports.
     ports: [u16; 4],
+    /// A fifth port, which keeps another demo from choosing the others while this node is not running.
+    _claim: TcpListener,
     process: Option<Child>,
 }
 
@@ -33,13 +37,10 @@ impl DemoCluster {
     /// Allocates ports and a directory, without starting any node.
     pub(super) fn plan(env: Env) -> Result<Self, Failure> {
         let failure = |error: std::io::Error| Failure::general(format!("no free ports: {error}"), "");
-        // Keep all ports bound until every node has its own, so that none is allocated twice.
         let mut members = Vec::new();
-        let mut held = Vec::new();
         for name in NAMES {
-            let (ports, listeners) = bind_consecutive_ports().map_err(failure)?;
-            members.push(Member { name, ports, process: None });
-            held.extend(listeners);
+            let (ports, _claim) = claim_consecutive_ports().map_err(failure)?;
+            members.push(Member { name, ports, _claim, process: None });
         }
         Ok(Self { members, scratch: Some(ScratchDir::new("quorate-demo")?), env })
     }
@@ -189,23 +190,25 @@ impl DemoCluster {
     }
 }
 
-/// Binds four consecutive ports, because other commands expect the admin port to be the client port + 1.
+/// Finds four free consecutive ports, because other commands expect the admin port to be the client port + 1, and binds the
+/// next one.
 ///
 /// They are below the kernel's ephemeral range, in which an outgoing connection could take the port of a killed node.
-fn bind_consecutive_ports() -> std::io::Result<([u16; 4], Vec<TcpListener>)> {
-    const FIRST_PORT: u16 = 31_000;
-    const GROUPS: u16 = 440;
-    // Start at random, so that another demo is unlikely to choose a killed node's ports either.
-    let start = u16::try_from(crate::platform::env::Entropy::system().below(GROUPS.into())).unwrap_or_default();
-    let mut last = std::io::Error::from(std::io::ErrorKind::AddrInUse);
-    for group in start..start + GROUPS {
-        let ports = [0, 1, 2, 3].map(|offset| FIRST_PORT + group % GROUPS * 4 + offset);
-        match ports.iter().map(|port| TcpListener::bind(("127.0.0.1", *port))).collect() {
-            Ok(listeners) => return Ok((ports, listeners)),
-            Err(error) => last = error,
-        }
+fn claim_consecutive_ports() -> std::io::Result<([u16; 4], TcpListener)> {
+    let bind = |port| TcpListener::bind(("127.0.0.1", port));
+    let claim = |first: u16| {
+        let (claim, ports) = (bind(first + 4)?, [first, first + 1, first + 2, first + 3]);
+        ports.into_iter().try_for_each(|port| bind(port).map(drop))?;
+        Ok((ports, claim))
+    };
+
+    // Start at random, so that a kept demo's stopped node is unlikely to lose its ports either.
+    let start = u16::try_from(crate::platform::env::Entropy::system().below(PORT_GROUPS.into())).unwrap_or_default();
+    let mut claimed = Err(std::io::ErrorKind::AddrInUse.into());
+    for group in start..start + PORT_GROUPS {
+        claimed = claimed.or_else(|_| claim(FIRST_PORT + group % PORT_GROUPS * 5));
     }
-    Err(last)
+    claimed
 }
 
 impl Drop for DemoCluster {
@@ -213,5 +216,17 @@ impl Drop for DemoCluster {
         for node in 0..self.members.len() {
             self.kill(node);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_of_a_node_that_is_not_running_stay_taken() {
+        let claimed: Vec<_> = (0..PORT_GROUPS / 3).map(|_| claim_consecutive_ports().unwrap()).collect();
+        let distinct: std::collections::BTreeSet<_> = claimed.iter().flat_map(|(ports, _)| *ports).collect();
+        assert_eq!(distinct.len(), 4 * claimed.len());
     }
 }
