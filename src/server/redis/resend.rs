@@ -62,8 +62,9 @@ impl Session<'_> {
     }
 
     fn reply_or_cut_off(&mut self, result: Result<Reply, Failure>) -> Reply {
-        // A draining node promises that a command without a reply was not applied, and refuses the later ones anyway.
-        let always_replies = || self.server.error_replies || (self.has_served && self.server.node.is_draining());
+        // A draining node refuses the later commands anyway, and tells a client that has only read to try again.
+        let is_interrupted_by_drain = || self.has_served && self.server.node.is_draining() && !self.burst.has_written;
+        let always_replies = || self.server.error_replies || is_interrupted_by_drain();
         let failure = match result {
             Err(failure) if failure.is_outage() && !self.is_cut_off && !always_replies() => failure,
             result => return self.server.reply(result),

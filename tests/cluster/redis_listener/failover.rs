@@ -47,7 +47,9 @@ async fn increment(mut client: Connection, number: usize) -> Replies {
             match client.reply().await {
                 Ok(reply) if reply.trim_matches(['[', ']']).parse::<usize>().is_ok() => replies.applied += 1,
                 Ok(reply) if reply.starts_with("-UNKNOWN") => replies.unknown += 1,
-                Ok(reply) => assert!(reply == "OK" || reply == "QUEUED" || reply.starts_with("-TRYAGAIN"), "{reply}"),
+                // Not `TRYAGAIN`, after which a client may repeat the pipeline's earlier increments.
+                Ok(reply) if reply.starts_with("-ERR this command was not applied") => {}
+                Ok(reply) => assert!(reply == "OK" || reply == "QUEUED", "{reply}"),
                 Err(error) => {
                     assert_eq!(error.kind(), std::io::ErrorKind::UnexpectedEof);
                     return replies;
