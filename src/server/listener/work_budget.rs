@@ -7,8 +7,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 /// Number of values up to which a request never waits, so that large requests cannot block small ones.
 pub(crate) const FEW_VALUES: usize = 256;
 /// Peak memory for one member, field or argument, which is parsed, merged and encoded. A short member of a set takes
-/// about 250 bytes through HTTP and 420 through Redis.
-const BYTES_PER_VALUE: usize = 512;
+/// about 250 bytes through HTTP and 420 through Redis. The allocator does not reuse all of that at once.
+const BYTES_PER_VALUE: usize = 1024;
 /// Number of equal shares of the limit. Counting those instead of bytes lets a reload change the limit.
 const SHARES: usize = 1 << 16;
 

@@ -352,7 +352,8 @@ async fn patches_of_many_short_members_fit_in_memory() {
         assert_eq!(response.status(), 200);
         assert!(response.text().await.unwrap().len() > 50_000, "the response has the set");
     };
-    assert!(peak_of_adds(patch).await < 128);
+    let peak = peak_of_adds(patch).await;
+    assert!(peak < 128, "{peak} MiB");
 }
 
 #[tokio::test]
@@ -361,5 +362,6 @@ async fn redis_commands_with_many_short_members_fit_in_memory() {
         let command = format!("SADD {key} {}", members.join(" "));
         assert_eq!(Connection::open(redis).await.unwrap().call(&command).await, "10000");
     };
-    assert!(peak_of_adds(sadd).await < 128);
+    let peak = peak_of_adds(sadd).await;
+    assert!(peak < 128, "{peak} MiB");
 }
