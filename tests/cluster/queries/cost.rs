@@ -9,11 +9,13 @@ use super::App;
 use crate::support::cpu;
 use crate::support::wait::until;
 
-/// Returns the entries that the first node scans for a query with ten rows.
-async fn scanned_by(app: &App, conditions: &str) -> u64 {
+/// Checks that the first node scans only the ten rows of a query. Each other kind of entry has at least 100 copies, which no
+/// repeat of a slow round can reach.
+async fn assert_scans_only_rows(app: &App, conditions: &str) {
     let before = app.counter("index_scanned_entries").await;
     assert_eq!(app.rows(&format!("r=all&{conditions}")).await, 10);
-    app.counter("index_scanned_entries").await - before
+    let scanned = app.counter("index_scanned_entries").await - before;
+    assert!((10..100).contains(&scanned) && scanned.is_multiple_of(10), "{conditions}: {scanned} entries");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -26,7 +28,7 @@ async fn query_does_not_scan_expired_rows() {
     until("the values expire", async || app.rows("eq=0").await == 0).await;
     let is_small = |member: &Value| member["bytes"].as_u64() < Some(1000);
     until("the expired entries are deleted", async || app.members("b").await.iter().all(is_small)).await;
-    assert_eq!(scanned_by(&app, "").await, 10);
+    assert_scans_only_rows(&app, "").await;
     app.fill("old", 1, &expiring, "1h").await;
     assert_eq!(app.rows("below=1000").await, 1000, "the same value gets its entries back");
 }
@@ -38,8 +40,8 @@ async fn query_with_all_fields_fixed_seeks_to_its_prefix() {
     for (prefix, keys) in [("a", 100), ("m", 10), ("z", 100)] {
         app.fill(prefix, keys, &json!({"n": 1}), "never").await;
     }
-    assert_eq!(scanned_by(&app, "eq=1&prefix=m").await, 10);
-    assert_eq!(scanned_by(&app, "eq=1&prefix=m&reverse=1").await, 10);
+    assert_scans_only_rows(&app, "eq=1&prefix=m").await;
+    assert_scans_only_rows(&app, "eq=1&prefix=m&reverse=1").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
