@@ -79,6 +79,8 @@ def run_all(runs: list[Run], server: str, commands: dict[str, str]) -> list[tupl
         nodes = stack.enter_context(Nodes(server))
         drivers = {client: stack.enter_context(closing(start(client))) for client in commands}
         for bucket, settings in {run.bucket: run.scenario.settings for run in runs if run.scenario.settings}.items():
+            if "backing" in settings:
+                nodes.configure(settings["backing"], {"mode": "siblings"})
             nodes.configure(bucket, settings)
 
         nodes.slow_far()

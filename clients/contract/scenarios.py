@@ -276,6 +276,16 @@ def an_update_through_a_lagging_replica_keeps_the_expiry_that_it_read(case: Case
     equal([case.values(), lifetime(case.siblings()[0])], [[["b", "c"]], 1])
 
 
+@scenario("levels", LIBRARIES, bucket={"role": "cache"}, exists=True)
+@scenario("levels", LIBRARIES, bucket={"role": "cache"}, exists=False)
+def an_update_in_a_cache_runs_again_after_a_concurrent_write(case: Case, exists: bool) -> None:
+    if exists:
+        case.seed("a")
+    with case.before_first_put(lambda: case.seed("b")) as delayed:
+        equal(delayed.update("c"), ["b", "c"])
+    equal(case.values(), [["b", "c"]])
+
+
 @scenario("expiry", LIBRARIES, bucket={"role": "cache", "ttl": "1m", "backing": "store"})
 def an_update_through_a_cache_keeps_the_stored_expiry(case: Case) -> None:
     stored = replace(case, bucket="store")

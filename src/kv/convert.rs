@@ -46,6 +46,13 @@ pub fn views(object: &Object, now: Wall) -> Vec<SiblingView> {
     views
 }
 
+/// Like [`views`], for a read through a cache, which hides the values that a write without a context was meant to replace.
+pub(crate) fn views_without_overwritten(object: &Object, now: Wall) -> Vec<SiblingView> {
+    let mut views = views(object, now);
+    views.retain(|view| !object.is_overwritten(view.dot));
+    if views.iter().all(|view| view.value.is_none()) { Vec::new() } else { views }
+}
+
 /// Counts the siblings that have expired by `now`.
 #[must_use]
 pub(crate) fn expired(object: &Object, now: Wall) -> usize {

@@ -75,6 +75,7 @@ pub(crate) use changes::{Coverage, MAX_CHANGES_WAIT};
 pub use convert::views;
 pub(crate) use convert::{
     check_expiry, check_write, etag_of, expired, open_context, open_floor, payload_of, request_of, requested_lifetime,
+    views_without_overwritten,
 };
 pub use defaults::BucketDefaults;
 pub use elements::ElementPage;

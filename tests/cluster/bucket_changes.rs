@@ -214,6 +214,7 @@ async fn concurrent_overwrites_through_three_nodes_all_succeed() {
     let root = tempfile::tempdir().unwrap();
     let servers = start_cluster(root.path(), &ONE_REGION).await;
     configure_bucket(&servers, "replaced", json!({"blind_writes": "overwrite"})).await;
+    configure_bucket(&servers, "stored", json!({})).await;
     configure_bucket(&servers, "cached", json!({"role": "cache", "backing": "stored"})).await;
     let clients: Vec<_> = servers.iter().map(Server::client).collect();
     let options = WriteOptions { timeout: TIMEOUT, ..WriteOptions::default() };

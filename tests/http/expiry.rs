@@ -30,6 +30,9 @@ fn kinds() -> [(&'static str, Value, &'static str, &'static str); 11] {
 }
 
 async fn create(cluster: &Cluster, bucket: &str, settings: &Value) {
+    if let Some(backing) = settings["backing"].as_str() {
+        assert_eq!(cluster.set(0, backing, &json!({})).await.status, 201);
+    }
     let created = cluster.set(0, bucket, settings).await;
     assert_eq!(created.status, 201, "{}", created.json());
     cluster.wait_for_agreement(bucket).await;

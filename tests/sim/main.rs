@@ -13,6 +13,8 @@ mod blind_writes;
 mod bucket_changes;
 mod buckets;
 mod cache;
+#[path = "../support/cache_order.rs"]
+mod cache_order;
 mod changes;
 #[cfg(feature = "redis")]
 mod collections;

@@ -90,13 +90,13 @@ fn concurrent_put_does_not_shorten_the_life_of_an_update() {
 
             // The put arrives between the update's read and its write.
             world.delay(third, first, SECOND / 10);
-            let (has_read, read) = tokio::sync::oneshot::channel();
+            let has_read = tokio::sync::Notify::new();
             let update = updater.update("k", |_| {
-                has_read.send(()).unwrap();
+                has_read.notify_one();
                 "new".into()
             });
             let put = async {
-                read.await.unwrap();
+                has_read.notified().await;
                 other.put("k", "brief").await
             };
             let (updated, put) = join(update, put).await;

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate::dynamo::cluster::LayoutSnapshot;
-use quorate::kv::admin::NodeView as _;
+use quorate::kv::admin::{BucketAdmin as _, NodeView as _};
 use quorate::options::ReadOptions;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::platform::transport::{CallError, Transport};
@@ -12,7 +12,7 @@ use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::faults::SimFault;
 use quorate::sim::net::{CrashKind, Link};
 use quorate::sim::time::SimTime;
-use quorate::{Bucket, Error, Key, ObjectId};
+use quorate::{Bucket, Error, Key, Level, ObjectId};
 
 use crate::harness::{SECOND, start_cluster};
 use crate::intercept::{Call, Response, intercept};
@@ -107,8 +107,13 @@ impl World {
         Self { cluster: build(NodeWrappers { transport: Some(Arc::new(wrap)), ..wraps }).await, time, loses, firewall }
     }
 
+    /// Sets a bucket's settings, and first creates any backing bucket that they name.
     pub(crate) async fn configure(&self, bucket: &str, settings: serde_json::Value) {
-        self.cluster.node(0).unwrap().open_bucket(bucket).unwrap().configure(settings).await.unwrap();
+        let open = |bucket| self.cluster.node(0).unwrap().open_bucket(bucket).unwrap();
+        if let Some(backing) = settings["backing"].as_str() {
+            open(backing).ensure(serde_json::json!({})).await.unwrap();
+        }
+        open(bucket).configure(settings.clone()).await.unwrap();
         self.time.sleep(5 * SECOND).await;
     }
 
@@ -125,9 +130,15 @@ impl World {
         node.owners(id).unwrap().owners.iter().map(|owner| machine_of(&owner.node)).collect()
     }
 
-    /// Returns the siblings joined by `+`, which is empty if there is no value.
+    /// Reads a store at a quorum, and a cache from one node.
     pub(crate) async fn read(&self, machine: usize, id: ObjectId) -> Result<String, Error> {
-        let answer = self.cluster.kv(machine).unwrap().get(id, ReadOptions::default()).await?;
+        let is_cache = self.cluster.node(machine).unwrap().load_timeout(&id.bucket).is_some();
+        self.read_at(machine, id, if is_cache { Level::One } else { Level::Quorum }).await
+    }
+
+    /// Returns the siblings joined by `+`, which is empty if there is no value.
+    pub(crate) async fn read_at(&self, machine: usize, id: ObjectId, r: Level) -> Result<String, Error> {
+        let answer = self.cluster.kv(machine).unwrap().get(id, ReadOptions { r, ..ReadOptions::default() }).await?;
         let values = answer.siblings.iter().filter_map(|sibling| sibling.value.as_ref());
         Ok(values.map(|value| String::from_utf8_lossy(&value.bytes)).collect::<Vec<_>>().join("+"))
     }

@@ -1,6 +1,7 @@
 //! Helpers shared by the integration test binaries.
 #![allow(dead_code, reason = "each test binary uses a subset")]
 
+pub(crate) mod cache_order;
 pub(crate) mod cpu;
 #[cfg(feature = "client")]
 pub(crate) mod data;

@@ -30,7 +30,7 @@ const MAX_FLOORS = 8;
 
 /** The settings of a bucket that change what the client sends. */
 export interface Settings {
-  /** The default level of reads. In a cache, one replica answers at any level. */
+  /** The default level of reads. */
   r: Level;
   w: Level;
   sloppy: boolean;
@@ -43,6 +43,7 @@ export interface Settings {
   /** Set only in a linearizable bucket. */
   maxClockDriftMs: number | undefined;
   isCache: boolean;
+  hasOrigin: boolean;
   /** The longest time for which a cache records the absence of a key. */
   negativeTtlMs: number;
   fetchedAt: Moment;
@@ -61,6 +62,7 @@ export function decodeSettings({ body }: Reply): Settings {
     replacesOnlySeen: role !== 'cache' && mode !== 'lww' && mode !== 'linearizable',
     maxClockDriftMs: mode === 'linearizable' ? parseDuration(required('max_clock_drift', drift)) : undefined,
     isCache: role === 'cache',
+    hasOrigin: Boolean(view.origin),
     negativeTtlMs: Math.min(parseDuration(view.negative_ttl ?? ''), parseDuration(view.ttl ?? '')),
     fetchedAt: new Moment(),
   };

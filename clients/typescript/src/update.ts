@@ -10,6 +10,9 @@ import type { Key, UpdateOptions } from './options.js';
 import type { ReadResult } from './results.js';
 import { backoff, sleep } from './time.js';
 
+/** The context of a cache without a backing bucket. There, only a condition detects a concurrent write. */
+const NO_HISTORY = 'cache';
+
 export async function update<T>(
   core: Core<T>,
   key: Key,
@@ -24,7 +27,9 @@ export async function update<T>(
     const value = await change(current);
 
     try {
-      const put = { ...given, op: 'put', key, value, context: current.context } as const;
+      const unchanged = current.etag ? { ifMatch: current.etag } : { ifAbsent: true };
+      const condition = current.context === NO_HISTORY && !settings.hasOrigin ? unchanged : {};
+      const put = { ...given, ...condition, op: 'put', key, value, context: current.context } as const;
       await core.run(put, decodeWrite, (plain) => inherited.complete(plain, given));
       return value;
     } catch (error) {

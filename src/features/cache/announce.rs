@@ -12,7 +12,7 @@ use super::backing::{announcement, write_marker};
 use super::catalog::Target;
 use super::gaps::Gap;
 use super::invalidate::{Delivery, Required, owner_wait};
-use super::redeliver::Redelivery;
+use super::redeliver::{Reach, Redelivery};
 use super::state::{Cache, PEER_TIMEOUT};
 use crate::dynamo::replica::{Change, CommitObserver};
 use crate::kv::{Error, FloorToken};
@@ -103,11 +103,11 @@ impl WriteGuard {
         let cache = Arc::clone(&self.cache);
         let optional_deadline = cache.env.clock.now() + owner_wait(self.timeout);
         let deadline = self.deadline.max(optional_deadline);
-        let level = if matches!(self.level, Level::All | Level::EachQuorum) { self.level } else { Level::Quorum };
+        let level = if matches!(self.level, Level::All | Level::EachQuorum) { self.level } else { Level::Any };
         for (mut target, mut delivery) in self.start(Some(floor)) {
             if self.through.as_ref() == Some(&target.bucket.name) {
-                let change = &write_marker(Some(floor));
-                let redelivery = Redelivery { cache: &cache, change, level, optional_deadline, deadline };
+                let redelivery =
+                    Redelivery { cache: &cache, level, reach: Reach::AllRegions, optional_deadline, deadline };
                 redelivery.confirm(&mut target, &mut delivery).await?;
             } else {
                 let required = Required::new(&target, level)?;

@@ -10,8 +10,9 @@ use bytes::Bytes;
 
 use super::catalog::{CacheBucket, Source, Target};
 use super::entry::record_of;
-use super::invalidate::{Delivery, Required, owner_wait};
+use super::invalidate::Delivery;
 use super::messages::{ApplyOperation, CacheRecord, RelayOperation, RelayReply, store_to_wire};
+use super::redeliver::{Reach, Redelivery};
 use super::revalidate::REVALIDATION_WAIT;
 use super::shared_runs::SharedRuns;
 use super::state::Cache;
@@ -28,9 +29,15 @@ use crate::kv::{Counted, Error, ErrorCode, Outcome, Value};
 use crate::platform::env::compute::compute;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::lock::Lock;
-use crate::protocol::types::{Key, Mono, ObjectId, StoreId, Wall};
+use crate::protocol::types::{Bucket, Key, Mono, ObjectId, StoreId, Wall};
 
 impl Cache {
+    /// Returns the level of an operation that names none, such as a Redis command.
+    pub(crate) fn write_level(&self, bucket: &Bucket) -> Level {
+        let rules = self.bucket(bucket).and_then(|_| self.host.get()?.rules(bucket));
+        rules.map_or(Level::Quorum, |rules| rules.w)
+    }
+
     pub(crate) async fn apply_operation(
         self: &Arc<Self>,
         bucket: &Arc<CacheBucket>,
@@ -148,9 +155,12 @@ impl Cache {
             return Ok(self.transactions.apply_to_slot(id_of(target), operation, self.peers.clock().now().estimate()));
         }
         let _writing = self.stop.track_write();
-        let required = Required::new(target, level)?;
-        let required = if stays_in_region(operation) { required.only_in(&target.bucket.region) } else { required };
+        let reach = reach_of(operation);
+        if may_write(operation) {
+            self.check_reachable(&reach.required(target, level)?)?;
+        }
         self.peers.clock().settled(deadline.since(self.env.clock.now())).await;
+
         // A blind write needs only a higher version than the other owners' copies of a key that is missing here.
         let skips_owners = matches!(&operation.action, Action::Redis(program) if program.only_overwrites())
             && self.table.peek(target).is_none()
@@ -190,8 +200,14 @@ impl Cache {
         };
         let (applied, delivery) =
             compute(is_heavy, || self.execute(target, operation, &[], deadline.since(now), apply)).await?;
-        if let Some(mut delivery) = delivery {
-            self.confirm(target, &mut delivery, &required, now + owner_wait(deadline.since(now)), deadline).await?;
+
+        // The first attempt of a retry may not have reached enough owners.
+        let redeliver = || {
+            let record = self.table.peek(target).filter(|_| applied.replayed)?.to_wire(self.env.clock.now());
+            Some(self.deliver(target, &record, reach.owners(target), deadline.since(now)))
+        };
+        if let Some(mut delivery) = delivery.or_else(redeliver) {
+            Redelivery::new(self, level, reach, now, deadline).confirm(&mut target.clone(), &mut delivery).await?;
         }
         Ok(applied)
     }
@@ -291,11 +307,7 @@ impl Cache {
         let change = CacheRecord { version, written: version, base, requests, ..value };
         self.table.check_size(target, &change)?;
 
-        let delivery = if stays_in_region(operation) {
-            self.deliver(target, &change, self.local_owners(target), timeout)
-        } else {
-            self.deliver(target, &change, target.bucket.all_owners(target.partition), timeout)
-        };
+        let delivery = self.deliver(target, &change, reach_of(operation).owners(target), timeout);
         Ok((result_of(Ok(output), &change, entry.as_ref()), Some(delivery)))
     }
 }
@@ -314,8 +326,12 @@ fn is_collection(record: &CacheRecord) -> bool {
 }
 
 /// Each region counts and renews for itself. An invalidation would reset the other regions' counters, and end their sessions.
-const fn stays_in_region(operation: &Operation) -> bool {
-    matches!(operation.action, Action::Increment(..) | Action::Touch(_))
+const fn reach_of(operation: &Operation) -> Reach {
+    if matches!(operation.action, Action::Increment(..) | Action::Touch(_)) {
+        Reach::ThisRegion
+    } else {
+        Reach::AllRegions
+    }
 }
 
 fn may_write(operation: &Operation) -> bool {

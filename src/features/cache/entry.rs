@@ -8,6 +8,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::messages::CacheRecord;
+use crate::kv::cache::NO_HISTORY;
 use crate::kv::millis;
 use crate::kv::{ContextToken, Counted, ETag, FloorToken, ReadAnswer, SiblingView, Value};
 use crate::protocol::causality::Dot;
@@ -17,8 +18,6 @@ use crate::protocol::types::{ActorId, Digest, Mono, PartitionId, Stamp, Wall};
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Time for which an expired entry is kept if it helps the next load, through validators, or is a marker.
 pub(super) const KEEP_FOR_RELOAD_MS: u64 = 600_000;
-/// The context and floor of values that have no causal history. Writes to such buckets ignore both.
-const NO_HISTORY: &str = "cache";
 
 /// Builds a record without lifetimes.
 pub(super) fn record_of(value: Option<Value>, written_at: Wall) -> CacheRecord {

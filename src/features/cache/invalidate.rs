@@ -31,7 +31,7 @@ pub(super) struct Delivery {
     pub(super) confirmed: BTreeSet<StoreId>,
     /// Whether an owner has the result of an operation that ran without this change, and outranks it.
     pub(super) is_overtaken: bool,
-    marker: CacheRecord,
+    pub(super) change: CacheRecord,
     pending: Vec<(StoreId, oneshot::Receiver<Receipt>)>,
 }
 
@@ -55,17 +55,14 @@ struct Group {
 }
 
 impl Required {
-    /// Translates a level. `quorum`, the default, requires nothing, so that a cache stays writable when owners are down.
+    /// Translates a level. Only `all` and `each_quorum` count other regions, so that a cut-off region keeps working.
     pub(super) fn new(target: &Target, level: Level) -> Result<Self, Error> {
-        if level == Level::Quorum {
-            return Ok(Self::default());
-        }
         let home = target.bucket.region.as_str();
         let group = |region: &str| {
             let owners: Vec<_> = target.bucket.owners(region, target.partition).collect();
             let needed = match level {
                 Level::All => owners.len(),
-                Level::EachQuorum => owners.len().min(owners.len() / 2 + 1),
+                Level::Quorum | Level::LocalQuorum | Level::EachQuorum => owners.len().min(owners.len() / 2 + 1),
                 Level::LocalOne => 1,
                 Level::Any => 0,
                 _ if region == home => level.number().unwrap_or(0),
@@ -78,7 +75,7 @@ impl Required {
         let groups: Vec<_> = regions.map(group).collect();
         match groups.iter().find(|group| group.needed > group.owners.len()) {
             Some(Group { region, owners, needed }) => Err(Error::bad_parameter(format!(
-                "w={level} requires {needed} owners, but the key has {} in region {region}",
+                "level {level} requires {needed} owners, but the key has {} in region {region}",
                 owners.len()
             ))),
             None => Ok(Self(groups)),
@@ -105,6 +102,17 @@ impl Required {
 }
 
 impl Cache {
+    /// Refuses a write whose level needs an owner that is known to be unreachable.
+    pub(super) fn check_reachable(&self, required: &Required) -> Result<(), Error> {
+        match required.shortfall(|owner| !self.contacts.is_unreachable(owner)) {
+            Some(shortfall) if !self.env.buggify.breaks(bugs::CACHE_IGNORES_WRITE_LEVEL) => {
+                let detail = format!("only {shortfall} are reachable; retry, or use a lower w");
+                Err(Error::refused(ErrorCode::QuorumUnavailable, detail))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Applies a change here and sends it to the other `owners`. Those in other regions get a marker for a value.
     pub(super) fn deliver(
         self: &Arc<Self>,
@@ -122,12 +130,8 @@ impl Cache {
             self.record_miss(target, change, *owner);
         }
         let missed_by: Vec<_> = unreachable.into_iter().map(store_to_wire).collect();
-        let mut delivery = Delivery {
-            confirmed: BTreeSet::new(),
-            is_overtaken: false,
-            marker: change.to_marker(),
-            pending: Vec::new(),
-        };
+        let mut delivery =
+            Delivery { confirmed: BTreeSet::new(), is_overtaken: false, change: change.clone(), pending: Vec::new() };
         for owner in reachable {
             if owner == self.me {
                 delivery.record(owner, self.apply(target, change.clone(), ChangeFrom::ThisRegion));
@@ -187,14 +191,14 @@ impl Cache {
             // Without any confirmation, a slow owner may be the only one that can keep the write.
             let is_excused = |owner: &StoreId| !self.is_awaited(*owner) && !delivery.confirmed.is_empty();
             if shortfall.is_none() && optional.iter().all(is_excused) {
-                optional.into_iter().for_each(|owner| self.record_miss(target, &delivery.marker, owner));
+                optional.into_iter().for_each(|owner| self.record_miss(target, &delivery.change, owner));
                 return Ok(());
             }
             let until = if shortfall.is_some() { deadline } else { optional_deadline };
             let Ok(Some((owner, receipt))) = self.env.timeout(until.since(self.env.clock.now()), replies.next()).await
             else {
                 // Counted before the client is answered, so that its next read through this node carries the count.
-                optional.into_iter().for_each(|owner| self.record_miss(target, &delivery.marker, owner));
+                optional.into_iter().for_each(|owner| self.record_miss(target, &delivery.change, owner));
                 if let Some(shortfall) = shortfall
                     && !self.env.buggify.breaks(bugs::CACHE_IGNORES_WRITE_LEVEL)
                 {

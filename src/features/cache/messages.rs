@@ -103,7 +103,7 @@ pub(crate) struct CacheRecord {
     /// Whether an atomic operation stored the value without an expiry, so that `ttl_ms` is only the bucket's limit.
     #[prost(bool, tag = "15")]
     pub(crate) has_implicit_ttl: bool,
-    /// For the result of an atomic operation, the version of the last other record from which it descends. Otherwise zero.
+    /// For the result of an atomic operation or a load, the version of the last other record from which it descends. Otherwise zero.
     #[prost(uint64, tag = "16")]
     pub(crate) base: u64,
 }

@@ -26,6 +26,7 @@ mod moves;
 mod options;
 mod origin;
 mod read;
+mod read_level;
 mod redeliver;
 mod reorder;
 mod revalidate;

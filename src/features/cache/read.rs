@@ -10,6 +10,7 @@ use super::catalog::{CacheBucket, Source, Target};
 use super::contact::CONTACT_TIME;
 use super::entry::{Entry, answer_of};
 use super::messages::{CacheRecord, Lookup, LookupOutcome, LookupReply, Ping};
+use super::read_level::VersionFloor;
 use super::revalidate::REVALIDATION_WAIT;
 use super::state::{Cache, PEER_TIMEOUT};
 use super::table::Found;
@@ -53,11 +54,21 @@ impl Cache {
         on_miss: OnMiss,
     ) -> Result<Option<CacheRead>, Error> {
         let target = Target::new(bucket, key);
+        let began = self.env.clock.now();
+        let floor = match bucket.backing() {
+            _ if options.r.is_one() => VersionFloor::default(),
+            Some(_) => return Ok(None),
+            None => Box::pin(self.compare_owners(&target, options.r, options.timeout)).await?,
+        };
+        let timeout = options.timeout.saturating_sub(self.env.clock.now().since(began)).max(options.timeout / 2);
+
         let wants_lease = on_miss == OnMiss::Lease && bucket.source == Source::Callers;
         let lease = if wants_lease { Some(self.env.entropy.u64()) } else { None };
-        let (grantor, result) = self.lookup(&target, lease, options.timeout).await;
-        let Found { outcome, entry } =
-            self.or_stale(&target, result).inspect_err(|_| self.count(CacheOutcome::Miss))?;
+        let (grantor, result) = self.lookup(&target, lease, timeout).await;
+        let found = self.or_stale(&target, result).inspect_err(|_| self.count(CacheOutcome::Miss))?;
+        floor.check(&found)?;
+
+        let Found { outcome, entry } = found;
         let reported = match outcome {
             _ if entry.as_ref().is_some_and(|entry| self.must_bypass(bucket, key, entry, options.floor.as_ref())) => {
                 self.count(CacheOutcome::Miss);
@@ -210,7 +221,7 @@ impl Cache {
         let owners: Vec<_> = reply.out_of_contact.iter().filter_map(|owner| StoreId::from_slice(owner)).collect();
         let probed = Box::pin(self.probe(target, owners, u64::MAX, REVALIDATION_WAIT)).await;
         if target.bucket.backing().is_some() {
-            return probed.replies > 0;
+            return !probed.responders.is_empty();
         }
         let version = reply.record.as_ref().map_or(0, |record| record.version);
         probed.written > version || probed.records.last().is_some_and(|(_, newest)| newest.version > version)

@@ -7,31 +7,56 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::catalog::Target;
-use super::invalidate::{Delivery, Required};
-use super::messages::CacheRecord;
+use super::invalidate::{Delivery, Required, owner_wait};
 use super::state::Cache;
 use crate::kv::Error;
 use crate::protocol::quorum::Level;
-use crate::protocol::types::Mono;
+use crate::protocol::types::{Mono, StoreId};
 
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 
-/// A change that has been sent to its owners.
+/// The owners that get a change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    ThisRegion,
+    AllRegions,
+}
+
+impl Reach {
+    pub(super) fn owners(self, target: &Target) -> Vec<StoreId> {
+        match self {
+            Self::ThisRegion => target.bucket.owners(&target.bucket.region, target.partition).collect(),
+            Self::AllRegions => target.bucket.all_owners(target.partition).collect(),
+        }
+    }
+
+    pub(super) fn required(self, target: &Target, level: Level) -> Result<Required, Error> {
+        let required = Required::new(target, level)?;
+        Ok(if self == Self::ThisRegion { required.only_in(&target.bucket.region) } else { required })
+    }
+}
+
+/// The wait for a change that has been sent to its owners.
 pub(super) struct Redelivery<'a> {
     pub(super) cache: &'a Arc<Cache>,
-    pub(super) change: &'a CacheRecord,
     pub(super) level: Level,
+    pub(super) reach: Reach,
     /// The end of the wait for the owners that the level does not require.
     pub(super) optional_deadline: Mono,
     pub(super) deadline: Mono,
 }
 
-impl Redelivery<'_> {
+impl<'a> Redelivery<'a> {
+    /// Plans the wait for a change that was sent at time `sent`.
+    pub(super) fn new(cache: &'a Arc<Cache>, level: Level, reach: Reach, sent: Mono, deadline: Mono) -> Self {
+        Self { cache, level, reach, optional_deadline: sent + owner_wait(deadline.since(sent)), deadline }
+    }
+
     /// Waits until enough owners have confirmed the change. Leaves the last attempt in `target` and `delivery`.
     pub(super) async fn confirm(self, target: &mut Target, delivery: &mut Delivery) -> Result<(), Error> {
-        let Self { cache, change, level, optional_deadline, deadline } = self;
+        let Self { cache, level, reach, optional_deadline, deadline } = self;
         let clock = &cache.env.clock;
-        let mut required = Required::new(target, level)?;
+        let mut required = reach.required(target, level)?;
         loop {
             let Err(error) = cache.confirm(target, delivery, &required, optional_deadline, deadline).await else {
                 return Ok(());
@@ -52,9 +77,8 @@ impl Redelivery<'_> {
             }
 
             *target = Target::new(&current, &target.key);
-            required = Required::new(target, level).map_err(|_| error)?;
-            *delivery =
-                cache.deliver(target, change, current.all_owners(target.partition), deadline.since(clock.now()));
+            required = reach.required(target, level).map_err(|_| error)?;
+            *delivery = cache.deliver(target, &delivery.change, reach.owners(target), deadline.since(clock.now()));
         }
     }
 }

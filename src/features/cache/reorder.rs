@@ -1,17 +1,17 @@
 //! Gives a key's plain writes and atomic operations one order (I-CACHE-ORDER).
 //!
-//! A plain write takes its version before it reaches the first owner. An operation that runs there in between gets a higher
-//! one, although its result comes from the older value. An owner with that result reports that the write was **overtaken**.
+//! A plain write takes its version before it reaches the first owner. An operation or a load that runs there in between
+//! gets a higher one, although its result comes from the older value. An owner with that result reports that the write was **overtaken**.
 //! The first owner has then never applied the write, so the coordinator has it do that now, under a new version.
 //!
 //! The coordinator asks, and not the owner by itself, because a write can also arrive after it was acknowledged.
-//! `tests/sim/cache/order.rs` checks the histories.
+//! `tests/support/cache_order.rs` checks the histories.
 
 use std::sync::Arc;
 
 use super::catalog::Target;
-use super::invalidate::{Required, owner_wait};
 use super::messages::{CacheRecord, ReorderWrite};
+use super::redeliver::{Reach, Redelivery};
 use super::state::Cache;
 use super::table::MAX_REQUESTS;
 use super::write::NO_REQUEST;
@@ -39,7 +39,8 @@ impl Cache {
             None => false,
         };
 
-        let detail = "the write raced with an atomic operation, and the key's first owner did not confirm it; retry";
+        let detail =
+            "the write raced with an atomic operation or a load, and the key's first owner did not confirm it; retry";
         if is_applied { Ok(()) } else { Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail)) }
     }
 
@@ -56,7 +57,6 @@ impl Cache {
         deadline: Mono,
     ) -> Result<(), Error> {
         let _writing = self.stop.track_write();
-        let required = Required::new(target, level)?;
         let now = self.env.clock.now();
 
         let mut delivery = {
@@ -73,6 +73,6 @@ impl Cache {
             let change = CacheRecord { version, written: version, base: version, ..change };
             self.deliver(target, &change, target.bucket.all_owners(target.partition), deadline.since(now))
         };
-        self.confirm(target, &mut delivery, &required, now + owner_wait(deadline.since(now)), deadline).await
+        Redelivery::new(self, level, Reach::AllRegions, now, deadline).confirm(&mut target.clone(), &mut delivery).await
     }
 }

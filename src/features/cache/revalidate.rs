@@ -19,7 +19,7 @@ pub(super) const REVALIDATION_WAIT: Duration = Duration::from_millis(500);
 /// The combined replies to a probe.
 #[derive(Default)]
 pub(super) struct Probed {
-    pub(super) replies: usize,
+    pub(super) responders: Vec<StoreId>,
     /// Whether a node that seemed reachable failed to reply.
     is_incomplete: bool,
     /// The records of this region's owners, oldest first.
@@ -69,7 +69,7 @@ impl Cache {
         let replies = join_all(nodes.into_iter().map(query)).await;
         let mut probed = Probed { is_incomplete: replies.iter().any(Option::is_none), ..Probed::default() };
         for (node, is_local, reply) in replies.into_iter().flatten() {
-            probed.replies += 1;
+            probed.responders.push(node);
             probed.has_request |= reply.has_request;
             probed.had_value |= reply.had_value;
             let written = reply.record.as_ref().map_or(0, |record| record.written);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::catalog::Target;
-use super::invalidate::{Required, owner_wait};
+use super::redeliver::{Reach, Redelivery};
 use super::state::Cache;
 use crate::datatypes::atomic::{Applied, Operation, Rejection};
 use crate::datatypes::btree::Pages;
@@ -87,16 +87,14 @@ async fn run_batch(cache: &Arc<Cache>, batch: Vec<Waiting>) {
             Ok((change, Bytes::new()))
         })
     };
-    let ran = match Required::new(target, level) {
-        Ok(required) => compute(true, execute).await.map(|ran| (required, ran)),
-        Err(error) => Err(error),
-    };
-    let Ok((required, (applied, delivery))) = ran else {
+    let Ok((applied, delivery)) = compute(true, execute).await else {
         return batch.into_iter().for_each(|waiting| drop(waiting.reply.send(None)));
     };
     let confirmed = match delivery {
         Some(mut delivery) => {
-            cache.confirm(target, &mut delivery, &required, now + owner_wait(deadline.since(now)), deadline).await
+            Redelivery::new(cache, level, Reach::AllRegions, now, deadline)
+                .confirm(&mut target.clone(), &mut delivery)
+                .await
         }
         None => Ok(()),
     };

@@ -288,7 +288,10 @@ impl Table {
         };
         let CacheRecord { written, requests, .. } =
             previous.as_ref().map(|entry| entry.record.to_marker()).unwrap_or_default();
-        let entry = Entry::new(CacheRecord { version, written, requests, ..loaded }, target.partition, version, now);
+        // Like an atomic operation, the load can outrank a write that is still on its way (I-CACHE-ORDER).
+        let base = previous.as_ref().map_or(1, |entry| entry.record.base_of_successor());
+        let entry =
+            Entry::new(CacheRecord { version, written, requests, base, ..loaded }, target.partition, version, now);
         self.set(target, &entry, now);
         let is_replaced = |old: &Entry| {
             old.record.value.is_some() && (old.record.digest != entry.record.digest || !entry.is_worth_keeping(now))

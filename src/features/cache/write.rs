@@ -10,7 +10,7 @@ use super::catalog::{CacheBucket, Target};
 use super::entry::{KEEP_FOR_RELOAD_MS, answer_of, record_of};
 use super::invalidate::{Required, owner_wait};
 use super::messages::CacheRecord;
-use super::redeliver::Redelivery;
+use super::redeliver::{Reach, Redelivery};
 use super::revalidate::Probed;
 use super::settings::ttl_required;
 use super::state::Cache;
@@ -58,13 +58,7 @@ impl Cache {
         let request = options.idempotency_key.as_ref().map(|key| request_hash(&target, key, value.as_ref()));
         let record = value.map(|value| bucket.with_lifetimes(record_of(Some(value), wall), ttl)).unwrap_or_default();
         self.table.check_size(&target, &record)?;
-        let required = required_owners(&target, options.w)?;
-        if let Some(shortfall) = required.shortfall(|owner| !self.contacts.is_unreachable(owner))
-            && !self.env.buggify.breaks(bugs::CACHE_IGNORES_WRITE_LEVEL)
-        {
-            let detail = format!("only {shortfall} are reachable; retry, or use a lower w");
-            return Err(Error::refused(ErrorCode::QuorumUnavailable, detail));
-        }
+        self.check_reachable(&required_owners(&target, options.w)?)?;
 
         let (change, replayed) = self.assign_version(&target, record.clone(), request, first_attempt, options).await?;
         // The owners may have changed during the probe.
@@ -77,7 +71,8 @@ impl Cache {
         let wait = owner_wait(options.timeout);
         let optional_deadline = (began + wait).max(self.env.clock.now() + wait / 4);
         let deadline = began + options.timeout;
-        let redelivery = Redelivery { cache: self, change: &change, level: options.w, optional_deadline, deadline };
+        let redelivery =
+            Redelivery { cache: self, level: options.w, reach: Reach::AllRegions, optional_deadline, deadline };
         redelivery.confirm(&mut target, &mut delivery).await?;
         // A replay delivers a record that the first owner may have applied long ago.
         if delivery.is_overtaken && !replayed {

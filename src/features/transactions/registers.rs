@@ -13,7 +13,6 @@ use crate::datatypes::transactions::Isolation;
 use crate::features::atomic::{AtomicPlan, AtomicResult};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::request;
-use crate::protocol::quorum::Level;
 use crate::protocol::types::lock::{AttemptId, SlotId};
 use crate::protocol::types::{Bucket, ObjectId, TraceId};
 
@@ -106,7 +105,8 @@ impl Registers {
             return Err(Error::refused(ErrorCode::WriteTimeout, "the request timed out"));
         }
         let durable = if operation.is_read() { 0 } else { self.durable };
-        Ok(AtomicPlan { operation, level: Level::Quorum, durable, timeout, explain: false, trace: self.trace })
+        let level = self.transactor.cache.write_level(&self.bucket);
+        Ok(AtomicPlan { operation, level, durable, timeout, explain: false, trace: self.trace })
     }
 
     /// Performs a step that never waits for a lock.

@@ -637,7 +637,7 @@ pub trait BucketAdmin: Send + Sync {
     fn backing_bucket(&self, _bucket: &Bucket) -> Option<Bucket> {
         None
     }
-    /// Returns the time limit for a load, if this is a cache bucket with an origin or backing bucket. Does not block.
+    /// Returns the time limit for a load if this is a cache bucket. It is zero without a source. Does not block.
     fn load_timeout(&self, _bucket: &Bucket) -> Option<Duration> {
         None
     }

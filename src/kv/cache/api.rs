@@ -22,6 +22,9 @@ pub(crate) fn not_a_cache_error(bucket: &Bucket) -> Error {
     Error::refused(ErrorCode::PreconditionFailed, detail)
 }
 
+/// The context and floor of values in a cache without a backing bucket. Writes to such a bucket ignore both.
+pub(crate) const NO_HISTORY: &str = "cache";
+
 /// The way in which a cache bucket answered a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]

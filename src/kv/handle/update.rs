@@ -1,8 +1,10 @@
 //! Reads a key's concurrent versions, and replaces them with a value that is computed from them.
 
+use super::atomic::CONFLICT_BACKOFF;
 use super::{BucketHandle, Codec, HandleError, values};
+use crate::kv::cache::NO_HISTORY;
 use crate::kv::inheritance::{Inheritance, remaining};
-use crate::kv::{Error, ErrorCode, Outcome, ReadAnswer, WriteOptions, WriteRequest};
+use crate::kv::{BucketDefaults, Condition, Error, ErrorCode, Outcome, ReadAnswer, WriteOptions, WriteRequest};
 
 /// The state of a key, for [`BucketHandle::entry`] and [`BucketHandle::update_entry`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,36 +24,59 @@ impl<C: Codec> BucketHandle<C> {
 
     /// Reads the key, passes its values to `merge`, and replaces exactly those with the result, which it returns.
     ///
-    /// `merge` receives no value for a missing key, and several, newest first, after concurrent writes. This is not a
-    /// transaction: concurrent updates both succeed, and the next one merges their results. In a linearizable bucket
-    /// all but one of them fail instead; use [`update_atomically`](Self::update_atomically) there.
+    /// `merge` receives no value for a missing key, and several, newest first, after concurrent writes. In a bucket with
+    /// siblings, concurrent updates both succeed, and the next one merges their results. In a linearizable bucket, or a cache
+    /// without a source, a clone of `merge` runs again if another client has written first.
     ///
     /// The result keeps the metadata and content type of the newest value. It expires when the last of the values would
     /// have, or after the bucket's `ttl` if that is later. A [`ttl`](Self::ttl) of the handle replaces both.
-    pub async fn update(&self, key: &str, merge: impl FnOnce(Vec<C::Item>) -> C::Item) -> Result<C::Item, HandleError> {
-        self.update_entry(key, |entry| merge(entry.values)).await
+    pub async fn update(
+        &self,
+        key: &str,
+        merge: impl FnOnce(Vec<C::Item>) -> C::Item + Clone,
+    ) -> Result<C::Item, HandleError> {
+        self.update_entry(key, move |entry| merge(entry.values)).await
     }
 
     /// Like [`update`](Self::update), but `merge` also sees a delete that was concurrent with the values.
     pub async fn update_entry(
         &self,
         key: &str,
-        merge: impl FnOnce(KeyEntry<C::Item>) -> C::Item,
+        merge: impl FnOnce(KeyEntry<C::Item>) -> C::Item + Clone,
     ) -> Result<C::Item, HandleError> {
         let id = self.id(key)?;
-        let defaults = self.write_defaults().await?;
-        // The result must not come from fewer versions than the read level promises.
-        let reads = self.overrides.context_read(defaults).may_miss_if(false);
-        let found = Box::pin(reads.read(&*self.kv, &id, self.overrides.read(defaults))).await?;
+        let mut conflicts = 0;
+        loop {
+            let defaults = self.write_defaults().await?;
+            // The result must not come from fewer versions than the read level promises.
+            let reads = self.overrides.context_read(defaults).may_miss_if(false);
+            let found = Box::pin(reads.read(&*self.kv, &id, self.overrides.read(defaults))).await?;
 
-        let inherited = Inheritance::of(&found.siblings);
-        let options = WriteOptions { context: Some(found.context.clone()), ..self.overrides.write(defaults) };
-        let merged = merge(Self::decode_entry(key, found)?);
-        let value = inherited.describe_encoded(C::encode(&merged).map_err(HandleError::Encode)?);
+            let inherited = Inheritance::of(&found.siblings);
+            let condition = condition_in_cache(&found, defaults);
+            let options = WriteOptions { context: Some(found.context.clone()), ..self.overrides.write(defaults) };
+            let merged = merge.clone()(Self::decode_entry(key, found)?);
+            let value = inherited.describe_encoded(C::encode(&merged).map_err(HandleError::Encode)?);
 
-        let request = inherited.apply_expiry(WriteRequest::put(id, value).with_options(options));
-        Box::pin(self.put_with_expiry(request)).await?;
-        Ok(merged)
+            let request = WriteRequest { condition, ..WriteRequest::put(id.clone(), value).with_options(options) };
+            let request = inherited.apply_expiry(request);
+            let written = match condition {
+                Some(_) => self.kv.submit(self.overrides.apply_to(request)).await.map(drop),
+                None => Box::pin(self.put_with_expiry(request)).await,
+            };
+
+            // In a linearizable bucket, the context is the condition.
+            let is_conditional = condition.is_some() || defaults.max_clock_drift.is_some();
+            let has_lost =
+                |error: &Error| error.code == ErrorCode::PreconditionFailed && error.outcome == Outcome::NotApplied;
+            if !(is_conditional && written.as_ref().is_err_and(has_lost)) {
+                return Ok(written.map(|()| merged)?);
+            }
+
+            let env = self.env();
+            env.clock.sleep(env.backoff(CONFLICT_BACKOFF, conflicts)).await;
+            conflicts = conflicts.saturating_add(1);
+        }
     }
 
     /// Sends a put. A [`Kv`](crate::Kv) need not support a fixed expiry, and then gets the remaining time.
@@ -73,6 +98,13 @@ impl<C: Codec> BucketHandle<C> {
         let values = values(found).map(|bytes| Self::decode(key, bytes)).collect::<Result<_, _>>()?;
         Ok(KeyEntry { values, has_concurrent_delete })
     }
+}
+
+/// Returns the condition that the key is still as it was `found`, if its bucket is a cache without a source. Such a cache ignores
+/// contexts.
+fn condition_in_cache(found: &ReadAnswer, defaults: BucketDefaults) -> Option<Condition> {
+    let has_no_source = found.context.0 == NO_HISTORY && defaults.load_timeout.is_zero();
+    has_no_source.then(|| found.etag.map_or(Condition::Absent, |etag| Condition::Version(etag.version())))
 }
 
 #[cfg(test)]

@@ -60,7 +60,8 @@ impl BucketAdmin for Node {
 
     fn load_timeout(&self, bucket: &Bucket) -> Option<Duration> {
         let cache = self.services().state.cache.bucket(bucket)?;
-        matches!(cache.source, Source::Origin(_) | Source::Backing(_)).then(|| cache.load_timeout())
+        let has_source = matches!(cache.source, Source::Origin(_) | Source::Backing(_));
+        Some(if has_source { cache.load_timeout() } else { Duration::ZERO })
     }
 
     fn bucket(&self, bucket: &Bucket) -> Result<BucketView, Error> {

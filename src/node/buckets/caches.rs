@@ -1,11 +1,14 @@
 //! The checks before a bucket becomes a cache, or a cache's settings change.
 
+use super::changes::{RECHECK_DELAY, busy_error};
+use super::survey::{self, Finding, Survey};
+use crate::dynamo::cluster::NodeContext;
 use crate::features::cache::{Source, check_origin, parse_settings};
 use crate::kv::Error;
 use crate::kv::admin::{BucketSpec, CacheSettings};
 use crate::node::state::NodeState;
 use crate::protocol::ring::Layout;
-use crate::protocol::types::Bucket;
+use crate::protocol::types::{Bucket, Mono};
 
 /// Validates the cache settings in `spec` against the cluster. Returns `None` for a store bucket.
 pub(super) fn check_cache_spec(
@@ -52,6 +55,37 @@ pub(super) fn check_cache_spec(
         Some(_) => {}
     }
     Ok(Some(settings))
+}
+
+/// Refuses a new cache whose backing bucket has neither settings nor data. A misspelt name would become a store that has replicas
+/// in every region.
+pub(super) async fn check_backing_exists(
+    node: &NodeState,
+    cache: &Bucket,
+    settings: &CacheSettings,
+    deadline: Mono,
+) -> Result<(), Error> {
+    let Some(backing) = settings.backing.as_deref().and_then(|name| Bucket::new(name).ok()) else { return Ok(()) };
+    while node.env.clock.now() < deadline {
+        let snapshot = node.layout_manager.snapshot().ok_or_else(Error::not_in_cluster)?;
+        if [cache, &backing].iter().any(|bucket| snapshot.newest().settings(bucket).is_configured()) {
+            return Ok(());
+        }
+
+        let timeout = (deadline.since(node.env.clock.now()) / 2).min(survey::MAX_WAIT);
+        let survey = Survey::new(NodeContext::of(&node.layout_manager), &snapshot, &backing, true);
+        match survey.run(timeout, |_| true).await {
+            Finding::ValuesOn(_) => return Ok(()),
+            Finding::EmptyExcept(_) => {
+                return Err(Error::bad_parameter(format!(
+                    "backing bucket {backing} has no settings, and no data on the members that responded; check the name, \
+                     or create it first, as with `quorate bucket set {backing} mode=siblings`"
+                )));
+            }
+            Finding::Outdated => node.env.clock.sleep(RECHECK_DELAY).await,
+        }
+    }
+    Err(busy_error())
 }
 
 fn check_backs_no_cache(node: &NodeState, bucket: &Bucket, change: &str) -> Result<(), Error> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use super::caches::check_cache_spec;
+use super::caches::{check_backing_exists, check_cache_spec};
 use super::catalog::{Catalog, blocking_members};
 use super::emptiness::{Checked, EmptinessCheck};
 use super::lease::SettingsLeases;
@@ -32,7 +32,7 @@ use crate::protocol::types::{Bucket, Mono};
 /// Interval for polling a layout change in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Pause before an emptiness check is repeated.
-const RECHECK_DELAY: Duration = Duration::from_millis(100);
+pub(super) const RECHECK_DELAY: Duration = Duration::from_millis(100);
 /// Time that a bucket change gives a progressing layout change to complete, which keeps the live layouts few.
 const OVERTAKE_AFTER: Duration = Duration::from_secs(2);
 /// Time for which a request that repeats this node's settings waits for a majority that is down.
@@ -249,6 +249,9 @@ impl BucketChanges {
         let defaults = self.catalog.default_rules();
 
         let cache = check_cache_spec(node, bucket, spec, &before)?;
+        if let Some(cache) = &cache {
+            Box::pin(check_backing_exists(node, bucket, cache, deadline)).await?;
+        }
 
         let emptiness = EmptinessCheck::new(node, bucket, spec.ignore_unreachable == Some(true), deadline);
         let make = |newest: &Layout| {

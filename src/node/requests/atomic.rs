@@ -59,7 +59,8 @@ impl AtomicRequests {
         self.node.wait_while_paused().await;
         let mut observation = Observation::of_operation(&self.node, Metric::at_quorum(operation.is_read()));
         let trace = RequestContext::current_trace();
-        let plan = AtomicPlan { operation, level: Level::Quorum, durable: 0, timeout, explain: false, trace };
+        let level = self.node.cache.write_level(&id.bucket);
+        let plan = AtomicPlan { operation, level, durable: 0, timeout, explain: false, trace };
         let mut result = self.apply(id, plan).await.map(|result| result.applied);
         observation.end(&mut result, false);
         result

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::fleet_gate::StoreAccess;
 use super::observation::{Metric, Observation};
-use super::store::StoreRequests;
+use super::store::{StoreRequests, Via};
 use crate::datatypes::atomic::Expiry;
 use crate::dynamo::replica::Change;
 use crate::features::atomic::AtomicPlan;
@@ -15,13 +15,13 @@ use crate::kv::admin::BucketRules;
 use crate::kv::cache::{CacheOutcome, CacheRead, CacheStatus, OnMiss};
 use crate::kv::context_read::{implies, readable, without_waiting_for_repair};
 use crate::kv::{
-    ContextToken, Error, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions,
-    WriteRequest, check_write, open_context, open_floor,
+    Error, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions, WriteRequest,
+    check_write, open_context, open_floor, views_without_overwritten,
 };
 use crate::node::buckets::catalog::Catalog;
 use crate::node::state::NodeState;
 use crate::platform::env::{BoxFuture, bugs};
-use crate::protocol::causality::{BlindWrites, VersionVector};
+use crate::protocol::causality::BlindWrites;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Bucket, Key, ObjectId, Wall};
@@ -44,7 +44,7 @@ impl CacheRequests {
     }
 
     pub(super) fn read_locally(&self, bucket: &CacheBucket, id: &ObjectId, options: &ReadOptions) -> Option<CacheRead> {
-        if self.node.is_draining() || self.node.peers.degradation().misses_layout() {
+        if !options.r.is_one() || self.node.is_draining() || self.node.peers.degradation().misses_layout() {
             return None;
         }
         self.node.cache.read_local(bucket, &id.key, options.floor.as_ref())
@@ -78,41 +78,21 @@ impl CacheRequests {
     async fn read_stored(&self, id: &ObjectId, options: ReadOptions) -> Result<ReadAnswer, Error> {
         self.node.wait_while_paused().await;
         let mut observation = Observation::of_operation(&self.node, Metric::Read(options.r));
-        let mut result = Box::pin(self.store.read_and_sign(id, &options)).await;
+        let mut result = Box::pin(self.store.read_and_show(id, &options, views_without_overwritten)).await;
         observation.end(&mut result, options.explain);
         result
     }
 
+    /// Reads the store for a load, at the cache's `r`, or for a read that asks for more than one replica, at its level.
     async fn read_backing(
         &self,
         bucket: &CacheBucket,
         id: &ObjectId,
         options: ReadOptions,
     ) -> Result<ReadAnswer, Error> {
-        let (stored, r) = self.backing_request(bucket, id, self.catalog.rules_of(&id.bucket).r)?;
-        let overwrites = self.catalog.rules_of(&stored.bucket).blind_writes != BlindWrites::Reject;
-        let mut answer = self.read_stored(&stored, ReadOptions { r, ..options }).await?;
-        if overwrites {
-            self.hide_older_siblings(&stored, &mut answer);
-        }
-        Ok(answer)
-    }
-
-    /// Reduces the siblings of concurrent puts to the most recent, with a context that covers no other (I-CONCUR). No such
-    /// context exists if two siblings have one actor, but those are never left by writes that overwrite.
-    fn hide_older_siblings(&self, stored: &ObjectId, answer: &mut ReadAnswer) {
-        let [latest, older @ ..] = &answer.siblings[..] else { return };
-        if older.is_empty() || older.iter().any(|older| older.dot.actor == latest.dot.actor) {
-            return;
-        }
-        let Some(keys) = self.node.token_keys() else { return };
-        let Ok((generation, _)) = open_floor(&keys, stored, &answer.floor) else { return };
-
-        let mut shown = VersionVector::new();
-        shown.add(latest.dot);
-        answer.context = ContextToken(keys.sign_both(stored, generation, &shown).0);
-        answer.siblings.truncate(1);
-        answer.siblings.retain(|latest| latest.value.is_some());
+        let r = if options.r.is_one() { self.catalog.rules_of(&id.bucket).r } else { options.r };
+        let (stored, r) = self.backing_request(bucket, id, r)?;
+        self.read_stored(&stored, ReadOptions { r, ..options }).await
     }
 
     /// Returns the stored object behind `id`, and `level` widened to all regions if this one has no replica of it.
@@ -153,15 +133,12 @@ impl CacheRequests {
         if bucket.backing().is_some() {
             let (stored, w) = self.backing_request(&bucket, id, options.w)?;
             let mut rules = self.catalog.rules_of(&stored.bucket);
-            // A put to a cache replaces the value.
+            // A write to a cache replaces the value.
             if rules.blind_writes == BlindWrites::Sibling {
                 rules.blind_writes = BlindWrites::Overwrite;
             }
 
-            // A delete must also remove the siblings that the cache hid, and its context does not cover.
-            let keeps_context = value.is_some() || rules.blind_writes == BlindWrites::Reject;
-            let context = if keeps_context { options.context } else { None };
-            let mut options = WriteOptions { w, context, ..options };
+            let mut options = WriteOptions { w, ..options };
             if is_delete {
                 options = Box::pin(self.with_floor_of_a_load(&bucket, id, options)).await?;
             }
@@ -270,7 +247,8 @@ impl CacheRequests {
         rules: BucketRules,
     ) -> Result<WriteAnswer, Error> {
         let guard = self.node.cache.guard_write(&write.id, through, write.options.w, write.options.timeout);
-        let result = self.store.write_and_sign(write, first_attempt, rules).await;
+        let via = if through.is_some() { Via::Cache } else { Via::Store };
+        let result = self.store.write_and_sign(write, first_attempt, rules, via).await;
         match &result {
             Ok(answer) => guard.finish(&answer.floor).await?,
             Err(error) if error.outcome == Outcome::NotApplied => guard.disarm(),
@@ -323,7 +301,8 @@ impl CacheHost for WeakHost {
             let host = self.0.upgrade().ok_or_else(gone)?;
             let bucket = host.node.cache.bucket(&id.bucket).ok_or_else(gone)?;
             let sloppy = host.catalog.rules_of(&id.bucket).sloppy;
-            host.read_backing(&bucket, &id, ReadOptions { floor, timeout, sloppy, ..ReadOptions::default() }).await
+            let options = ReadOptions { r: Level::One, floor, timeout, sloppy, ..ReadOptions::default() };
+            host.read_backing(&bucket, &id, options).await
         })
     }
 

@@ -13,7 +13,7 @@ use super::elements;
 use super::fleet_gate::StoreAccess;
 use super::observation::{Metric, observe};
 use super::retry;
-use super::store::StoreRequests;
+use super::store::{StoreRequests, Via};
 use crate::datatypes::atomic::Applied;
 use crate::dynamo::cluster::{HiddenWrite, WriteFences};
 use crate::dynamo::coordinator::write_memory::WriteMemory;
@@ -229,7 +229,7 @@ impl Requests {
             if self.node.cache.involves(&request.id.bucket) {
                 Box::pin(self.caches.write(request, first_attempt, rules)).await
             } else {
-                self.store.write_and_sign(request, first_attempt, rules).await
+                self.store.write_and_sign(request, first_attempt, rules, Via::Store).await
             }
         };
         result.map_err(|error| if is_delayed { error.for_delayed_write() } else { error })

@@ -8,16 +8,26 @@ use crate::kv::admin::BucketRules;
 use crate::kv::expiry::{StoredExpiry, mark_request};
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{
-    ContextToken, ETag, Error, ErrorCode, FloorToken, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions,
-    WriteRequest, check_write, expired, open_context, open_floor, payload_of, request_of, requested_lifetime, views,
+    ContextToken, ETag, Error, ErrorCode, FloorToken, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer,
+    WriteOptions, WriteRequest, check_write, expired, open_context, open_floor, payload_of, request_of,
+    requested_lifetime, views,
 };
 use crate::node::buckets::catalog::Catalog;
 use crate::node::state::NodeState;
 use crate::protocol::causality::{ExpiryChange, Object, Payload, Supersedes, TokenKeys};
 use crate::protocol::pacing::Sampler;
 use crate::protocol::quorum::{Explain, Level};
+use crate::protocol::ring::BucketKind;
 use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{ObjectId, Trace, Wall};
+
+/// The bucket that a client has written to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Via {
+    Store,
+    /// A cache that the store backs.
+    Cache,
+}
 
 /// The service for buckets of siblings, last writes and mergeable values.
 pub(super) struct StoreRequests {
@@ -32,7 +42,21 @@ impl StoreRequests {
     }
 
     /// Has the coordinator read an object, hides its expired values, and signs its context.
-    pub(super) async fn read_and_sign(&self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
+    pub(super) fn read_and_sign(
+        &self,
+        id: &ObjectId,
+        options: &ReadOptions,
+    ) -> impl Future<Output = Result<ReadAnswer, Error>> {
+        self.read_and_show(id, options, views)
+    }
+
+    /// Like [`Self::read_and_sign`], with the siblings that `views` selects.
+    pub(super) async fn read_and_show(
+        &self,
+        id: &ObjectId,
+        options: &ReadOptions,
+        views: fn(&Object, Wall) -> Vec<SiblingView>,
+    ) -> Result<ReadAnswer, Error> {
         let keys = self.node.ensure_serving()?;
         let floor = decode_floor(&keys, id, options.floor.as_ref())?;
         let admitted = StoreAccess::read(options).admit_key(&self.node, id)?;
@@ -69,6 +93,7 @@ impl StoreRequests {
         request: WriteRequest,
         first_attempt: Option<FirstAttempt>,
         rules: BucketRules,
+        via: Via,
     ) -> Result<WriteAnswer, Error> {
         request.check_touch_has_expiry(rules.ttl)?;
         if !request.ignores_limits {
@@ -99,7 +124,9 @@ impl StoreRequests {
         };
         let supersedes = supersedes.map_err(|error| Error::refused(ErrorCode::ContextRequired, error.to_string()))?;
 
-        let payload = Payload { expires_at: at, ..payload_of(value, now) };
+        let mut payload = Payload { expires_at: at, ..payload_of(value, now) };
+        let has_siblings = || self.catalog.kind_of(&id.bucket) == Some(BucketKind::Siblings);
+        payload.set_overwrite_mark(via == Via::Cache && options.context.is_none() && has_siblings());
         let write = QuorumWrite {
             ttl,
             supersedes,

@@ -20,6 +20,7 @@ mod drift;
 pub(crate) mod mergeable;
 mod mint;
 mod object;
+mod overwrite;
 mod recent;
 mod register;
 mod touch;

@@ -50,7 +50,9 @@ impl Payload {
     /// Returns the metadata without the reserved entries.
     pub(crate) fn client_meta(&self) -> std::collections::BTreeMap<String, String> {
         if !self.meta.contains_key(BALLOT) {
-            return self.meta.clone();
+            let mut meta = self.meta.clone();
+            meta.remove(super::overwrite::OVERWRITE_META);
+            return meta;
         }
         let own = self.meta.iter().filter(|(name, _)| !name.starts_with(RESERVED_META));
         own.map(|(name, value)| (name.clone(), value.clone())).collect()

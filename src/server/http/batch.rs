@@ -15,6 +15,7 @@ use super::access::Caller;
 use super::api::Api;
 use super::atomic;
 use super::body;
+use super::cache;
 use super::entity_tags::is_conditional;
 use super::explain::{Explained, Explanation};
 use super::fields;
@@ -302,7 +303,9 @@ fn operation(
     index: usize,
     attempt: Attempt<'_>,
 ) -> Result<BatchItem, Problem> {
-    let default = BatchDefaults { trace, ..query.batch_options(&api.limits_of(&document.id()?.bucket))? };
+    let bucket = document.id()?.bucket;
+    let limits = if document.op == "get" { cache::read_limits(api, &bucket) } else { api.limits_of(&bucket) };
+    let default = BatchDefaults { trace, ..query.batch_options(&limits)? };
     let OperationDocument { ignore_limits, keep_ttl, one_round_trip, overwrite, .. } = document;
     let expires_at = document.expires_at.take();
     let if_match = document.if_match.take();

@@ -42,10 +42,13 @@ impl RequestLimits {
         Self { r, w, sloppy, max_value: usize::try_from(max_value).unwrap_or(usize::MAX), ..self }
     }
 
-    /// Like [`Self::for_bucket`], with a timeout that allows a cache to load the key from its source.
+    /// Like [`Self::for_bucket`], for a read of one key. A cache answers that from one node, and may need time to load the key.
     pub(crate) fn for_read(self, node: &dyn NodeView, bucket: &Bucket) -> Self {
-        let load_timeout = node.bucket_admin().and_then(|admin| admin.load_timeout(bucket));
-        Self { timeout: self.timeout + load_timeout.unwrap_or_default(), ..self.for_bucket(node, bucket) }
+        let limits = self.for_bucket(node, bucket);
+        match node.bucket_admin().and_then(|admin| admin.load_timeout(bucket)) {
+            Some(load_timeout) => Self { r: Level::One, timeout: self.timeout + load_timeout, ..limits },
+            None => limits,
+        }
     }
 }
 

@@ -133,7 +133,8 @@ impl<'a> Session<'a> {
     /// Answers `GET` from this node's cache without allocating.
     pub(super) fn get_locally(&self, key: &[u8], hits: &mut LocalHits) -> Option<Reply> {
         let is_watched = self.transaction.watched_in(self.selected).is_some_and(|watched| watched.get(key).is_some());
-        if self.transaction.is_open() || is_watched || self.tracking.is_some() || self.only_listens() {
+        let needs_owners = self.levels.read.is_some_and(|level| !level.is_one());
+        if self.transaction.is_open() || is_watched || needs_owners || self.tracking.is_some() || self.only_listens() {
             return None;
         }
         let bucket = self.bucket();

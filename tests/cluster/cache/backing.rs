@@ -47,6 +47,7 @@ async fn cache_follows_siblings_sessions_purges_and_expiry_of_its_store() {
     let _cpu = cpu::shared().await;
     let nodes = cluster(1).await;
     let (node, stored, cached) = (&nodes[0], id("s", "k"), id("c", "k"));
+    configure(node, "s", json!({})).await.unwrap();
     configure(node, "c", json!({"role": "cache", "backing": "s"})).await.unwrap();
     put(node, &stored, "a").await;
     put(node, &stored, "b").await;
@@ -82,6 +83,7 @@ async fn near_cache_keeps_working_when_its_bucket_is_recreated_with_a_store() {
         near.put(key, "old").await.unwrap();
     }
     nodes[0].delete_bucket(id("c", "k").bucket, Precondition::default(), TIMEOUT).await.unwrap();
+    configure(&nodes[0], "s", json!({})).await.unwrap();
     configure(&nodes[0], "c", json!({"role": "cache", "backing": "s"})).await.unwrap();
     assert_eq!(near.get("get").await.unwrap(), None);
     near.put("put", "new").await.unwrap();

@@ -116,10 +116,27 @@ async fn entries_expire_and_unsupported_requests_are_rejected() {
     stop(nodes).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_writes_through_all_nodes_are_linearizable() {
+    // The order holds only while no node stalls.
+    let _cpu = cpu::exclusive().await;
+    let nodes = cluster(4).await;
+    configure(&nodes[0], "c", json!({"role": "cache", "ttl": "1h"})).await.unwrap();
+    crate::support::embedded::wait_for_one_layout(&nodes).await;
+
+    let caches: Vec<_> = nodes.iter().map(|node| node.open_bucket("c").unwrap().timeout(super::TIMEOUT)).collect();
+    for cache in &caches {
+        cache.put("settings", "have arrived").await.unwrap();
+    }
+    crate::support::cache_order::check_rounds(&caches, 1, 100, tokio::time::sleep).await;
+    stop(nodes).await;
+}
+
 #[tokio::test]
 async fn invalid_settings_are_rejected_with_their_cause() {
     let _cpu = cpu::shared().await;
     let nodes = cluster(1).await;
+    put(&nodes[0], &id("s", "k"), "v").await;
     configure(&nodes[0], "c", json!({"role": "cache", "backing": "s"})).await.unwrap();
     put(&nodes[0], &id("used", "k"), "v").await;
     for (bucket, mut settings, cause) in [
@@ -128,6 +145,7 @@ async fn invalid_settings_are_rejected_with_their_cause() {
         ("c", json!({}), "cannot change the backing bucket"),
         ("x", json!({"backing": "c"}), "c is not"),
         ("x", json!({"backing": "x"}), "x is not"),
+        ("x", json!({"backing": "misspelt"}), "misspelt has no settings, and no data"),
         ("x", json!({"backing": "s", "origin": "http://127.0.0.1/{key}"}), "one source"),
         ("x", json!({"ttl": "never"}), "ttl cannot be never"),
         ("x", json!({"ttl_jitter": 51}), "0 to 50"),

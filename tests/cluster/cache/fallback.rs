@@ -128,6 +128,9 @@ impl CacheKv for Link {
 
 async fn node_with_cache(settings: serde_json::Value) -> Node {
     let node = cluster(1).await.remove(0);
+    if let Some(backing) = settings["backing"].as_str() {
+        configure(&node, backing, json!({})).await.unwrap();
+    }
     configure(&node, "c", settings).await.unwrap();
     node
 }
@@ -136,6 +139,7 @@ async fn node_with_cache(settings: serde_json::Value) -> Node {
 async fn value_that_does_not_decode_is_replaced_in_a_cache_and_kept_in_a_store() {
     let _cpu = cpu::shared().await;
     let node = node_with_cache(json!({"role": "cache"})).await;
+    configure(&node, "s", json!({})).await.unwrap();
     configure(&node, "backed", json!({"role": "cache", "backing": "s"})).await.unwrap();
     configure(&node, "atomic", json!({"mode": "linearizable"})).await.unwrap();
     for (name, stored) in [("c", "7"), ("backed", "old"), ("plain", "old"), ("atomic", "old")] {

@@ -18,7 +18,7 @@ use std::time::Duration;
 use quorate::kv::admin::{BucketAdmin, Precondition};
 use quorate::kv::cache::CacheOutcome;
 use quorate::options::{ReadOptions, WriteOptions};
-use quorate::{Bucket, Error, Key, Kv, Node, ObjectId, Value};
+use quorate::{Bucket, Error, Key, Kv, Level, Node, ObjectId, Value};
 
 use crate::support::embedded::cluster_with;
 
@@ -29,7 +29,7 @@ fn id(bucket: &str, key: &str) -> ObjectId {
 }
 
 fn reading() -> ReadOptions {
-    ReadOptions { timeout: TIMEOUT, ..ReadOptions::default() }
+    ReadOptions { r: Level::One, timeout: TIMEOUT, ..ReadOptions::default() }
 }
 
 fn writing() -> WriteOptions {

@@ -28,6 +28,15 @@ pub(super) async fn start(size: usize, setting: &str, value: &str) -> (TempDir, 
 
 pub(super) fn set_cache(server: &Server, settings: &[&str]) -> String {
     let endpoint = format!("--endpoint=http://127.0.0.1:{}", server.ports.client);
+    if settings.contains(&"backing=s") {
+        assert!(
+            quorate(["bucket", "set", "s", "mode=siblings", "--timeout=20s", &endpoint])
+                .output()
+                .unwrap()
+                .status
+                .success()
+        );
+    }
     let output =
         quorate(["bucket", "set", "c", "role=cache", "--timeout=20s", &endpoint]).args(settings).output().unwrap();
     assert!(output.status.success(), "{}", stderr(&output));

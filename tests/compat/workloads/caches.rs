@@ -26,6 +26,7 @@ impl Caches {
     pub(super) fn create(server: &Server) -> Self {
         let cache = "role=cache ttl=1h negative_ttl=1h --timeout 10s";
         run_cli(server, &format!("bucket set {PLAIN} {cache}"));
+        run_cli(server, &format!("bucket set {STORE} mode=siblings --timeout 10s"));
         run_cli(server, &format!("bucket set {BACKED} backing={STORE} origin_timeout=10s {cache}"));
         Self { last_value: None }
     }

@@ -1,5 +1,7 @@
 //! Scenarios in a cache with a backing bucket.
 
+use std::collections::BTreeSet;
+
 use futures_util::future::join_all;
 use quorate::Level;
 use quorate::kv::admin::BucketAdmin as _;
@@ -156,14 +158,85 @@ fn concurrent_puts_leave_siblings_only_in_the_store_and_a_retry_applies_once() {
             assert_eq!(world.get(machine).await, stored[..1]);
         }
         let read = world.cluster.kv(d).unwrap().get(id("cache", "k"), Default::default()).await.unwrap();
+        assert!(read.siblings[0].value.as_ref().unwrap().meta.is_empty(), "clients must not see the mark");
         let options = WriteOptions { context: Some(read.context), ..WriteOptions::default() };
         world.write(d, id("cache", "k"), Some("z"), options).await.unwrap();
-        let kept = world.read(d, id("store", "k")).await.unwrap();
-        assert_eq!(kept, format!("z+{}", &stored[2..]), "a context must not cover the hidden sibling");
-        let read = world.cluster.kv(d).unwrap().get(id("cache", "k"), Default::default()).await.unwrap();
-        let options = WriteOptions { context: Some(read.context), ..WriteOptions::default() };
-        world.write(d, id("cache", "k"), None, options).await.unwrap();
-        assert_eq!(world.read(d, id("store", "k")).await.unwrap(), "", "a delete must remove the hidden sibling");
+        assert_eq!(world.read(d, id("store", "k")).await.unwrap(), "z", "the hidden value must not return");
+    });
+}
+
+#[test]
+fn writes_with_one_context_stay_visible_until_a_write_without_one() {
+    sim(1, |time| async move {
+        let world = backed(time, Topology::FourNodes, None, json!({})).await;
+        let [a, b, c, d] = world.by_ownership("store");
+        for (bucket, second) in [("cache", Some("y")), ("store", Some("y")), ("cache", None)] {
+            let read = world.cluster.kv(d).unwrap().get(id("cache", "k"), Default::default()).await.unwrap();
+            let options = WriteOptions { context: Some(read.context), ..at_level(Level::All) };
+            world.write(a, id(bucket, "k"), Some("x"), options.clone()).await.unwrap();
+            world.write(b, id(bucket, "k"), second, options).await.unwrap();
+            for machine in 0..4 {
+                assert_eq!(world.get(machine).await, if second.is_some() { "y+x" } else { "x" });
+            }
+
+            world.put(c, "replaced").await;
+            assert_eq!(world.get(d).await, "replaced");
+        }
+    });
+}
+
+#[test]
+fn concurrent_updates_through_a_cache_lose_no_item() {
+    sim(1, |time| async move {
+        let world = &backed(time, Topology::FourNodes, None, json!({})).await;
+        let carts =
+            |machine| world.cluster.node(machine).unwrap().open_bucket("cache").unwrap().json::<BTreeSet<usize>>();
+        let add = async |machine, item| {
+            let merge = |siblings: Vec<BTreeSet<usize>>| siblings.into_iter().flatten().chain([item]).collect();
+            carts(machine).update("cart", merge).await.unwrap()
+        };
+
+        for round in 0..25 {
+            join_all((0..3).map(|machine| add(machine, round * 3 + machine))).await;
+        }
+        assert_eq!(add(3, 75).await, BTreeSet::from_iter(0..=75));
+    });
+}
+
+#[test]
+fn update_beside_a_delete_keeps_the_stored_expiry_and_not_the_cached_one() {
+    sim(1, |time| async move {
+        let world = backed(time, Topology::FourNodes, None, json!({})).await;
+        let [a, b, _, d] = world.by_ownership("store");
+        let cache = world.cluster.node(d).unwrap().open_bucket("cache").unwrap();
+
+        // The delete arrives between the update's read and its write.
+        (0..4).filter(|other| *other != d).for_each(|other| world.delay(d, other, SECOND / 10));
+        let delete = async {
+            time.sleep(SECOND * 3 / 20).await;
+            world.delete(b).await;
+        };
+        let update = cache.timeout(5 * SECOND);
+        let (updated, ()) = tokio::join!(update.update("k", |old| [&old[0][..], b"er"].concat().into()), delete);
+        assert_eq!(updated.unwrap(), "older");
+
+        let stored = world.cluster.kv(a).unwrap().get(id("store", "k"), Default::default()).await.unwrap();
+        assert!(stored.siblings.iter().any(|sibling| sibling.value.is_some() && sibling.expires_at.is_none()));
+    });
+}
+
+#[test]
+fn read_at_a_quorum_goes_to_the_store() {
+    sim(1, |time| async move {
+        let world = backed(time, Topology::FourNodes, None, json!({})).await;
+        let [a, b, ..] = world.by_ownership("cache");
+        world.isolate(&[a]).await;
+        time.sleep(5 * SECOND).await;
+        world.put(b, "new").await;
+
+        assert_eq!(world.get(a).await, "old");
+        world.read_at(a, id("cache", "k"), Level::Quorum).await.unwrap_err();
+        assert_eq!(world.read_at(b, id("cache", "k"), Level::Quorum).await.unwrap(), "new");
     });
 }
 

@@ -166,7 +166,7 @@ impl Run {
             let (key, began) = (self.pick(KEYS), time.now());
             let answer = tokio::select! {
                 biased;
-                answer = kv.get(id("cache", &key.to_string()), ReadOptions::default()) => answer,
+                answer = kv.get(id("cache", &key.to_string()), ReadOptions { r: Level::One, ..ReadOptions::default() }) => answer,
                 () = time.sleep(CLIENT_TIMEOUT) => continue,
             };
             let Some(answer) = answer.ok().filter(|_| self.is_same_process(machine, began)) else { continue };

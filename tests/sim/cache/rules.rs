@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::options::WriteOptions;
+use quorate::options::{WriteOptions, WriteRequest};
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::time::SimTime;
-use quorate::{ErrorCode, Level};
+use quorate::{Condition, ErrorCode, Level};
 use serde_json::json;
 
 use super::{BOUND, Topology, World, at_level, id, needs};
@@ -35,6 +35,7 @@ needs! {
     new_owner_drops_what_a_lagging_writer_replaced: CACHE_IGNORES_LAYOUT_CHANGE;
     put_survives_the_restart_of_each_owner: CACHE_MISS_SKIPS_OWNERS;
     levels_fail_without_their_owners: CACHE_IGNORES_WRITE_LEVEL;
+    only_a_majority_acknowledges_a_write_or_grants_a_claim: CACHE_IGNORES_WRITE_LEVEL;
     replaced_value_is_not_served_stale: CACHE_LOAD_KEEPS_COPIES;
 }
 
@@ -46,9 +47,9 @@ async fn four_nodes(time: SimTime, bug: Bug, n: u8) -> (World, [usize; 4]) {
     (world, machines)
 }
 
-/// Puts with a timeout so short that the coordinator returns before it has noticed a fault.
+/// Puts at a level that needs no owner, with a timeout so short that the coordinator returns before it has noticed a fault.
 async fn put_hastily(world: &World, machine: usize, value: &str) {
-    let options = WriteOptions { timeout: Duration::from_millis(150), ..WriteOptions::default() };
+    let options = WriteOptions { timeout: Duration::from_millis(150), ..at_level(Level::Any) };
     world.write(machine, id("cache", "k"), Some(value), options).await.unwrap();
 }
 
@@ -128,7 +129,7 @@ async fn paused_owner_does_not_restore_a_deleted_value(time: SimTime, bug: Bug) 
         let (world, machines @ [a, _, _, d]) = four_nodes(time, bug, n).await;
         world.cluster.pause(a);
         time.sleep(3 * SECOND).await;
-        world.delete(d).await;
+        world.write(d, id("cache", "k"), None, at_level(Level::Any)).await.unwrap();
         assert_eq!(world.get(d).await, "");
         world.cluster.resume(a);
         for _ in 0..300 {
@@ -271,6 +272,69 @@ async fn levels_fail_without_their_owners(time: SimTime, bug: Bug) -> bool {
     assert_eq!([delete(Level::Quorum).await, delete(Level::Count(2)).await], [Ok(()), Ok(())]);
     before_detection == Err(ErrorCode::WriteTimeout)
         && [delete(Level::All).await, delete(Level::Count(3)).await] == [Err(ErrorCode::QuorumUnavailable); 2]
+}
+
+async fn only_a_majority_acknowledges_a_write_or_grants_a_claim(time: SimTime, bug: Bug) -> bool {
+    let (world, machines) = four_nodes(time, bug, 3).await;
+    let mut holds = true;
+    for (cut_off, silence) in machines.into_iter().flat_map(|cut_off| [(cut_off, Duration::ZERO), (cut_off, BOUND)]) {
+        let other = machines.into_iter().find(|other| *other != cut_off).unwrap();
+        let claim = async |machine: usize| {
+            let options = WriteOptions { idempotency_key: Some(machine.to_string().into()), ..at_level(Level::Quorum) };
+            let put = WriteRequest::put(id("cache", &format!("claim {cut_off} {silence:?}")), machine.to_string());
+            let put = put.with_condition(Condition::Absent).with_options(options);
+            // The retry finds the first attempt on its owner.
+            let kv = world.cluster.kv(machine).unwrap();
+            kv.submit(put.clone()).await.is_ok() || kv.submit(put).await.is_ok()
+        };
+
+        world.isolate(&[cut_off]).await;
+        time.sleep(silence).await;
+        let delete = |w| world.write(cut_off, id("cache", "k"), None, at_level(w));
+        let (is_granted, deleted) = tokio::join!(claim(cut_off), delete(Level::Quorum));
+        holds &= !is_granted && deleted.is_err() && delete(Level::LocalQuorum).await.is_err();
+        delete(Level::Any).await.unwrap();
+
+        time.sleep(BOUND).await;
+        assert!(claim(other).await, "the majority keeps working");
+        let cache = world.cluster.node(cut_off).unwrap().open_bucket("cache").unwrap();
+        let loaded = cache.get_or_load("missing", async { Ok::<_, std::io::Error>(Some("loaded".into())) }).await;
+        assert_eq!(loaded.unwrap().unwrap(), "loaded");
+        world.heal();
+        time.sleep(2 * BOUND).await;
+    }
+    holds
+}
+
+#[test]
+fn read_at_a_quorum_sees_a_write_at_a_quorum_or_fails() {
+    sim(1, |time| async move {
+        let (world, machines @ [a, b, _, d]) = four_nodes(time, None, 3).await;
+        let read = |machine, r| world.read_at(machine, id("cache", "k"), r);
+
+        // The first owner misses each write, and has not noticed yet.
+        for (round, machine) in machines.into_iter().enumerate() {
+            for value in [None, Some(round.to_string())] {
+                world.lose(move |_, to, body| to == a && is_message(body, "invalidate"));
+                world.write(d, id("cache", "k"), value.as_deref(), WriteOptions::default()).await.unwrap();
+                world.heal();
+                assert_eq!(read(machine, Level::Quorum).await.unwrap(), value.unwrap_or_default());
+            }
+        }
+
+        time.sleep(BOUND).await;
+        assert_eq!(world.get(a).await, "3");
+        world.isolate(&[a]).await;
+        world.put(b, "new").await;
+        for _ in 0..2 {
+            assert_eq!(read(a, Level::Quorum).await.unwrap_err().code, ErrorCode::QuorumUnavailable);
+            assert_eq!(read(b, Level::All).await.unwrap_err().code, ErrorCode::QuorumUnavailable);
+            assert_eq!(read(d, Level::Quorum).await.unwrap(), "new");
+            assert_eq!(read(a, Level::One).await.unwrap(), "3");
+            time.sleep(BOUND).await;
+        }
+        assert_eq!(read(b, Level::Count(4)).await.unwrap_err().code, ErrorCode::BadParameter);
+    });
 }
 
 async fn replaced_value_is_not_served_stale(time: SimTime, bug: Bug) -> bool {

@@ -108,6 +108,7 @@ fn key_loaded_just_after_its_cache_was_created_is_not_loaded_again() {
     for seed in 1..=4 {
         sim(seed, |time| async move {
             let world = World::start(time, seed, Topology::FourNodes, None).await;
+            world.configure("store", json!({})).await;
             let cache = world.cluster.node(0).unwrap().open_bucket("cache").unwrap();
             cache.configure(json!({"role": "cache", "backing": "store", "negative_ttl": "5m"})).await.unwrap();
             assert!(reloads(&world, 0, keys()).await);

@@ -144,6 +144,7 @@ async fn create_feature_buckets(instance: &Instance) -> Result<(), HandleError> 
     bucket("accounts").ensure(json!({"mode": "linearizable"})).await?;
     bucket("likes").ensure(json!({"mode": "counter"})).await?;
     bucket("orders").ensure(json!({"changes": true})).await?;
+    bucket("store").ensure(json!({})).await?;
     bucket("fronted").ensure(json!({"role": "cache", "ttl": "1h", "backing": "store"})).await
 }
 

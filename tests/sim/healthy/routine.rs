@@ -107,6 +107,7 @@ fn failures(routine: Routine, seed: u64) -> Vec<String> {
             (0..nodes).for_each(|machine| world.cluster.clock(machine).jump(error_ms));
         }
         let buckets = every_kind();
+        world.configure("store", json!({})).await;
         for (bucket, settings) in &buckets {
             world.cluster.node(0).unwrap().open_bucket(bucket).unwrap().configure(settings.clone()).await.unwrap();
         }

@@ -36,7 +36,7 @@ class Settings:
     """The settings of a bucket that change what the client sends."""
 
     r: str
-    """The default level of reads. In a cache, one replica answers at any level."""
+    """The default level of reads."""
     w: str
     sloppy: bool
     needs_context: bool
@@ -48,6 +48,7 @@ class Settings:
     max_clock_drift: float | None
     """Set only in a linearizable bucket."""
     is_cache: bool
+    has_origin: bool
     negative_ttl: float
     """The longest time for which a cache records the absence of a key."""
     fetched_at: Moment
@@ -70,6 +71,7 @@ class Settings:
             replaces_only_seen=not is_cache and body["mode"] not in ("lww", "linearizable"),
             max_clock_drift=drift,
             is_cache=is_cache,
+            has_origin=bool(body.get("origin")),
             negative_ttl=negative_ttl,
             fetched_at=Moment.now(),
         )

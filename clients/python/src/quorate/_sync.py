@@ -183,7 +183,8 @@ class Bucket(Generic[T]):
     def update(self, key: Key, function: Callable[[list[T]], T], **options: Unpack[UpdateOptions]) -> T:
         """Replaces the key's siblings with `function(siblings)`, and returns that value.
 
-        A concurrent write survives as a sibling. In a linearizable bucket, it makes the function run again instead.
+        A concurrent write survives as a sibling. In a linearizable bucket, or a cache without a source, it makes
+        the function run again instead.
         The value keeps its metadata and expiry, unless the call or handle sets them. A bucket's TTL can extend it.
         """
         return self.update_entry(key, lambda current: function(current.values), **options)

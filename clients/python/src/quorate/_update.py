@@ -12,6 +12,8 @@ from ._plan import Plan, Sleep, backoff
 from ._results import ReadResult
 
 T = TypeVar("T")
+NO_HISTORY = "cache"
+"""The context of a cache without a backing bucket. There, only a condition detects a concurrent write."""
 
 
 def update(bucket: BucketCore[T], key: Key, function: Callable[[ReadResult[T]], T], options: UpdateOptions) -> Plan[T]:
@@ -26,6 +28,8 @@ def update(bucket: BucketCore[T], key: Key, function: Callable[[ReadResult[T]], 
             raise TypeError("the function returned None; return the new value, or pass allow_none=True to store null")
 
         put = inherit(Put(key, value, context=current.context, **given), current, bucket)
+        if current.context == NO_HISTORY and not settings.has_origin:
+            put.options.update({"if_match": current.etag} if current.etag else {"if_absent": True})
         try:
             yield from bucket.write(put)
             return value
