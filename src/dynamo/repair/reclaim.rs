@@ -1,28 +1,35 @@
 //! Frees everything but live values in an in-memory store that is under pressure (I-RECLAIM).
 //!
-//! Change logs and expired keys go without any peer, so that works while members are down. Tombstones need GC rounds,
-//! which this task speeds up. A round's coordinator may have room itself, so the members gossip their pressure.
+//! Change logs go without any peer, and expired keys need a majority of their owners in each region (see `touch_check`).
+//! Tombstones need GC rounds, which this task speeds up. A round's coordinator may have room itself, so the members gossip
+//! their pressure.
+
+mod touch_check;
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tracing::debug;
 
 use crate::dynamo::cluster::{Gossiper, NodeContext};
 use crate::dynamo::replica::{ReplicaError, expire_early};
 use crate::protocol::ring::Layout;
-use crate::protocol::types::Wall;
+use crate::protocol::types::{PartitionId, Wall};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The index of expiry times has whole seconds.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Each chunk of expired keys waits for the other owners, which may be in another region.
+const CONCURRENT_PARTITIONS: usize = 16;
 /// The change logs keep the larger of these parts of the store's limit and of its free space. A short record takes five
 /// times its size in memory.
 const LIMIT_DIVISOR: u64 = 64;
 const FREE_SPACE_DIVISOR: u64 = 12;
 
-/// Starts the tasks, if the store is in memory and has a limit.
+/// Answers other members' checks. Starts the tasks, if the store is in memory and has a limit.
 pub(crate) fn spawn(node: &NodeContext, gossiper: &Gossiper) {
+    touch_check::serve(node);
     if node.replica.health().disk_space().is_memory() {
         node.env.tasks.spawn(run_log_trimming(node.clone()));
         node.env.tasks.spawn(run_expiry(node.clone(), gossiper.clone()));
@@ -71,11 +78,15 @@ async fn run_expiry(node: NodeContext, gossiper: Gossiper) {
 }
 
 async fn expire_all(node: &NodeContext, layout: &Layout) -> Result<(), ReplicaError> {
-    for partition in layout.grid().partitions() {
-        let mut next = Some(Bytes::new());
-        while let Some(after) = next {
-            next = expire_early(&node.replica, partition, after).await?;
-        }
+    let passes: Vec<_> = layout.grid().partitions().map(|partition| expire_partition(node, partition)).collect();
+    stream::iter(passes).buffer_unordered(CONCURRENT_PARTITIONS).try_collect().await
+}
+
+async fn expire_partition(node: &NodeContext, partition: PartitionId) -> Result<(), ReplicaError> {
+    let mut next = Some(Bytes::new());
+    while let Some(after) = next {
+        let confirm = |keys, expired_by| touch_check::confirm_expired(node, keys, expired_by);
+        next = expire_early(&node.replica, partition, after, confirm).await?;
     }
     Ok(())
 }

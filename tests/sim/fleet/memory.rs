@@ -1,7 +1,7 @@
 //! A member under memory pressure frees dead keys within seconds, and that brings back no value and repeats no write.
 
 use quorate::errors::ErrorReason;
-use quorate::options::{WriteOptions, WriteRequest};
+use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
 use quorate::{Kv as _, Level};
 use serde_json::json;
 
@@ -64,18 +64,54 @@ fn dead_keys_of_every_kind_go_and_stay_dead_beside_a_replica_that_was_cut_off() 
 }
 
 #[test]
-fn side_of_a_cut_without_a_majority_frees_expired_keys() {
+fn side_of_a_cut_without_a_majority_frees_the_expired_keys_that_only_it_stores() {
     assert_holds(small(), async |fleet| {
         let instances = fleet.found_regions(&[(HOME, 3), ("us", 3)]).await?;
         let (home, remote) = instances.split_at(3);
+        let local = home[0].node.open_bucket("local").unwrap();
+        local.ensure(json!({"regions": {"us": 0}})).await.map_err(|error| error.to_string())?;
         add_pressure(&home[0]).await?;
         fleet.isolate(remote);
         fleet.time.sleep(60 * SECOND).await;
         let live = stored_keys(&home[0]);
-        let expiring = home[0].store.level(Level::LocalQuorum).ttl(3 * SECOND);
+        let expiring = local.level(Level::LocalQuorum).ttl(3 * SECOND);
         expiring.put("session", "value").await.map_err(|error| error.to_string())?;
         ensure!(home.iter().any(|instance| stored_keys(instance) > live), "no member stores the key");
         fleet.until("the key is freed", || home.iter().all(|instance| stored_keys(instance) == live)).await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn only_a_majority_of_the_owners_frees_a_key_and_a_missed_touch_loses_nothing() {
+    assert_holds(small(), async |fleet| {
+        let instances = fleet.found(3).await?;
+        add_pressure(&instances[0]).await?;
+        let live = stored_keys(&instances[0]);
+        let (cut, others) = (&instances[2], &instances[..2]);
+        for key in ["touched", "expired"] {
+            let brief = cut.store.level(Level::All).ttl(10 * SECOND);
+            brief.put(key, "old").await.map_err(|error| error.to_string())?;
+        }
+
+        fleet.isolate(&instances[2..]);
+        fleet.time.sleep(5 * SECOND).await;
+        let touched = others[0].store.ttl(3600 * SECOND).touch("touched").await;
+        ensure!(matches!(touched, Ok(true)), "{touched:?}");
+        fleet.until("the majority frees a key", || others.iter().all(|other| stored_keys(other) == live + 1)).await?;
+        fleet.time.sleep(10 * SECOND).await;
+        ensure!(stored_keys(cut) == live + 2, "the member has freed a key on its own view of the expiry");
+
+        // Without the old value, this write's version would replace it.
+        fleet.heal();
+        while let Err(error) = cut.node.submit(WriteRequest::put(id("store", "touched"), "new")).await {
+            ensure!(error.outcome == quorate::Outcome::NotApplied, "{error}");
+            fleet.time.sleep(SECOND / 100).await;
+        }
+        fleet.until("the member frees the other key", || stored_keys(cut) == live + 1).await?;
+        let all = ReadOptions { r: Level::All, ..ReadOptions::default() };
+        let found = cut.node.get(id("store", "touched"), all).await.map_err(|error| error.to_string())?;
+        ensure!(found.siblings.len() == 2, "{:?}", found.siblings);
         Ok(())
     });
 }

@@ -8,10 +8,12 @@
 //! replicas that remove at different times do not appear to differ. An hour's leaves show whether there is work, and
 //! are deleted after its last object. The due index names the objects (see `census`), and each one's record decides.
 //!
-//! A store under memory pressure waits for none of these; see [`expire_early`].
+//! A store under memory pressure asks the other owners about each key instead; see [`expire_early`].
 
+use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -28,7 +30,7 @@ use crate::platform::env::bugs;
 use crate::platform::storage::{Durability, Entry, Keyspace, Storage};
 use crate::protocol::causality::{Horizon, decode_object};
 use crate::protocol::merkle::{first_retained_hour, hour_of};
-use crate::protocol::types::{PartitionId, Stamp};
+use crate::protocol::types::{PartitionId, Stamp, Wall, whole_millis};
 
 /// Maximum objects per storage job.
 const KEYS_PER_JOB: usize = 256;
@@ -115,28 +117,35 @@ impl<'a> Upkeep<'a> {
 
 /// Removes one chunk of the objects that expired over [`short_grace`] ago. Returns the cursor to pass as `after` next, which
 /// is empty at first. The objects of `lww` buckets are left to a GC round.
-pub(crate) async fn expire_early(
+///
+/// `confirm` gets storage keys and a time, and returns those keys that no touch has extended beyond it (I-TOUCH).
+pub(crate) async fn expire_early<F: Future<Output = BTreeSet<Bytes>>>(
     replica: &Replica,
     partition: PartitionId,
     after: Bytes,
+    confirm: impl FnOnce(Vec<Bytes>, Wall) -> F,
 ) -> Result<Option<Bytes>, ReplicaError> {
     let time = replica.inner.identity.clock().time();
-    // The verdict outlasts a cut, so a side without a majority frees its keys too.
+    // The verdict outlasts a cut, so a side without a majority frees the keys that only it stores.
     if !time.is_right() {
         return Ok(None);
     }
 
     let grace = short_grace(replica.max_clock_drift());
-    let is_past = move |horizon: Horizon| horizon.is_past(time.earliest(), grace);
+    let expired_by = Wall(time.earliest().0.saturating_sub(whole_millis(grace)));
+    let is_past = move |horizon: Horizon| horizon.is_past(expired_by, Duration::ZERO);
     let holds = Arc::clone(&replica.inner.expiry_holds);
     let is_due = move |key: &DueKey| is_past(Horizon(key.due.time)) && !holds.applies_to(&key.bucket);
     let due =
         replica.upkeep().due_keys(partition, &after.max(first_expiry_row(partition)), KEYS_PER_JOB, is_due).await?;
-    if due.items.selected.is_empty() {
+    let mut selected = due.items.selected;
+    let confirmed = confirm(selected.iter().map(|key| key.stored.clone()).collect(), expired_by).await;
+    selected.retain(|key| confirmed.contains(&key.stored));
+    if selected.is_empty() {
         return Ok(due.next);
     }
 
-    let expire = move |shard: &Shard| shard.expire(partition, due.items.selected, &|horizon, _| is_past(horizon));
+    let expire = move |shard: &Shard| shard.expire(partition, selected, &|horizon, _| is_past(horizon));
     let (_, yielded_at) = replica.run(partition, expire).await??;
     Ok(yielded_at.or(due.next))
 }
@@ -226,11 +235,8 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::dynamo::replica::tests::{TestReplica, disk, lose_index_and_leaf, place, start_replica};
-    use crate::protocol::types::Wall;
 
     fn keys_in_one_partition(count: usize) -> Vec<String> {
         let partition = place("k0").partition;
