@@ -66,7 +66,9 @@ const fn advice(error: &SalvageError) -> (Exit, &'static str) {
         SalvageError::NoSpace { .. } | SalvageError::Storage(StorageError::Full(_)) => {
             (Exit::Failed, "free some space or move the directory to a larger disk, then retry")
         }
-        SalvageError::NoIdentity | SalvageError::Storage(StorageError::Corrupt { .. }) => (Exit::Failed, START_OVER),
+        SalvageError::NoIdentity | SalvageError::LogAndTables | SalvageError::Storage(StorageError::Corrupt { .. }) => {
+            (Exit::Failed, START_OVER)
+        }
         SalvageError::Storage(_) => (Exit::Failed, "fix the error, then retry; the original files are unchanged"),
     }
 }

@@ -621,6 +621,12 @@ pub(crate) fn open_storage_before_damage(path: &std::path::Path) -> Result<Box<d
     Ok(Box::new(crate::platform::storage::rocks::RocksStorage::open_before_damage(path)?))
 }
 
+/// Returns whether the log of a damaged store is free of damage.
+#[cfg(all(feature = "cli", feature = "rocksdb"))]
+pub(crate) fn is_log_intact(path: &std::path::Path) -> Result<bool, StorageError> {
+    crate::platform::storage::rocks::wal_check::is_log_intact(path)
+}
+
 /// Creates a store for a command's temporary data.
 #[cfg(feature = "backup")]
 pub(crate) fn open_scratch_storage(path: &std::path::Path) -> Result<Box<dyn Storage>, StorageError> {

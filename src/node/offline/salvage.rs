@@ -9,7 +9,7 @@ use thiserror::Error;
 use crate::dynamo::cluster::stored_chain;
 use crate::dynamo::replica::copied_from;
 use crate::dynamo::replica::salvage::{GcStates, SalvageCounts, salvage as copy_readable};
-use crate::node::lifecycle::builder::{open_damaged_storage, open_storage, open_storage_before_damage};
+use crate::node::lifecycle::builder::{is_log_intact, open_damaged_storage, open_storage, open_storage_before_damage};
 use crate::platform::storage::directories::{
     DAMAGED_PREFIX, SALVAGED, STORE, finish_salvage, make_private, remove_if_present, sync, with_path,
 };
@@ -42,6 +42,8 @@ pub(crate) enum SalvageError {
     NoSpace { needed: u64, free: u64 },
     #[error("the node's identity or cluster layout is unreadable")]
     NoIdentity,
+    #[error("its log is damaged, and its table files are too or do not match it, so deleted values could return")]
+    LogAndTables,
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
@@ -56,8 +58,13 @@ pub(crate) fn salvage(data_dir: &Path) -> Result<Option<Salvaged>, SalvageError>
     let gc_states = open_storage_before_damage(data_dir).and_then(|intact| GcStates::of(&*intact));
     let (source, refusal) = open_damaged_storage(data_dir)?;
     let layout = stored_layout(&*source).ok_or(SalvageError::NoIdentity)?;
-    // A lost table file alone is no reason to discard the readable partitions.
-    let gc_states = gc_states.or_else(|_| GcStates::of(&*source))?;
+    let has_peers = layout.members().len() > 1;
+    let gc_states = match gc_states {
+        Ok(before_damage) => before_damage,
+        // Later GC states would make the other owners accept a value whose delete the log has lost.
+        Err(_) if has_peers && !is_log_intact(data_dir)? => return Err(SalvageError::LogAndTables),
+        Err(_) => GcStates::of(&*source)?,
+    };
 
     let staging = data_dir.join(STAGING_DIR);
     let finished = data_dir.join(SALVAGED);
@@ -67,7 +74,6 @@ pub(crate) fn salvage(data_dir: &Path) -> Result<Option<Salvaged>, SalvageError>
 
     let copied = build_copy(&*source, gc_states, &layout, &staging, &finished);
     remove_if_present(&staging)?;
-    let has_peers = layout.members().len() > 1;
     Ok(Some(Salvaged { counts: copied?, refusal, original: install(data_dir)?, has_peers }))
 }
 

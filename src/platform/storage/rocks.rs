@@ -33,6 +33,8 @@ mod reopen;
 mod scan;
 mod tables;
 mod tuning;
+#[cfg(feature = "cli")]
+pub(crate) mod wal_check;
 mod watermark;
 
 use std::fs::{self, File};

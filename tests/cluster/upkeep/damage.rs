@@ -181,6 +181,32 @@ async fn salvage_revives_no_value_whose_delete_and_gc_were_in_the_damaged_log() 
 }
 
 #[tokio::test]
+async fn salvage_refuses_a_damaged_log_beside_a_lost_table() {
+    let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
+    let mut servers = filled(2, root.path()).await;
+    let server = &mut servers[0];
+    assert!(server.terminate().success());
+    start_and_sync(server, 2).await;
+    server.wait_until_ready().await;
+    put(server, KEYS..KEYS + 100, SIZE).await;
+    server.kill();
+
+    let store = server.directory.join("store");
+    let tables = files(&store).filter(|path| path.extension() == Some("sst".as_ref()));
+    fs::remove_file(tables.max_by_key(|path| fs::metadata(path).unwrap().len()).unwrap()).unwrap();
+    let log = files(&store).filter(|path| path.extension() == Some("log".as_ref())).max().unwrap();
+    let intact = fs::read(&log).unwrap();
+    assert!((KEYS + 20..KEYS + 80).any(|key| flip(server, "log", key)));
+    let before = checksums(&store);
+    let refused = salvage(server);
+    assert!(!refused.status.success() && stderr(&refused).contains("deleted values"), "{}", stderr(&refused));
+    assert_eq!(checksums(&store), before);
+
+    fs::write(log, intact).unwrap();
+    salvage_and_check(server);
+}
+
+#[tokio::test]
 async fn missing_or_truncated_files_are_refused_without_changes() {
     let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
     let server = &mut filled(1, root.path()).await[0];
