@@ -206,7 +206,12 @@ impl Identity {
         batch.put(Keyspace::Meta, meta_keys::GENERATION, generation.to_be_bytes().to_vec());
         batch.put(Keyspace::Meta, meta_keys::BOOT_ID, boot.to_be_bytes().to_vec());
         // An earlier release changes the boot ID alone, which shows that what these keys vouch for is outdated.
-        for marker in [meta_keys::CENSUS_RUN, meta_keys::INDEX_TALLIES_RUN, meta_keys::ENCRYPTION_RUN] {
+        for marker in [
+            meta_keys::CENSUS_RUN,
+            meta_keys::INDEX_TALLIES_RUN,
+            meta_keys::INDEX_ARRAYS_RUN,
+            meta_keys::ENCRYPTION_RUN,
+        ] {
             if meta(marker)?.is_some_and(|last| last[..] == last_boot.to_be_bytes()) {
                 batch.put(Keyspace::Meta, marker, boot.to_be_bytes().to_vec());
             }

@@ -168,6 +168,18 @@ impl LocalIndex {
         self.codec.version == IndexVersion::V1
     }
 
+    /// Has the partitions counted again in which release 0.8.0 may have passed over a value with two arrays.
+    fn recount_for_two_arrays(&self, batch: &mut Batch) {
+        let fields = &self.spec.fields;
+        if fields.len() < 2 || self.phase() == IndexPhase::Dropped {
+            return;
+        }
+
+        // Such a value counted as not indexed, unless its arrays are within an element of another.
+        let may_be_nested = fields.iter().filter(|field| field.contains('*')).count() > 1;
+        self.tallies.lock().recount(|totals| may_be_nested || totals.not_indexed > 0, batch);
+    }
+
     /// Stores the phase that `next` returns, if any.
     fn advance(&self, storage: &dyn Storage, next: impl FnOnce() -> Option<IndexPhase>) -> Result<(), StorageError> {
         let _committing = self.committing.lock();
@@ -310,10 +322,10 @@ impl IndexSet {
             return Ok(set);
         }
 
-        let is_current = storage
-            .get(Keyspace::Meta, meta_keys::INDEX_TALLIES_RUN)?
-            .is_some_and(|last| last[..] == boot.to_be_bytes());
-        if !is_current {
+        let is_current = |marker: &[u8]| -> Result<bool, StorageError> {
+            Ok(storage.get(Keyspace::Meta, marker)?.is_some_and(|last| last[..] == boot.to_be_bytes()))
+        };
+        if !is_current(meta_keys::INDEX_TALLIES_RUN)? {
             let all = (Keyspace::Meta, Bytes::from_static(meta_keys::INDEX_TALLIES), end_of(meta_keys::INDEX_TALLIES));
             storage.commit_with_range_deletes(&[all], mark_tallies_current(boot), Durability::Os)?;
         }
@@ -323,6 +335,12 @@ impl IndexSet {
             if !is_readable {
                 index.rebuild(storage)?;
             }
+        }
+
+        if !is_current(meta_keys::INDEX_ARRAYS_RUN)? {
+            let mut batch = mark_tallies_current(boot);
+            set.iter().for_each(|index| index.recount_for_two_arrays(&mut batch));
+            storage.commit(batch, Durability::Os)?;
         }
         Ok(set)
     }
@@ -416,6 +434,7 @@ impl IndexSet {
 fn mark_tallies_current(boot: u64) -> Batch {
     let mut batch = Batch::new();
     batch.put(Keyspace::Meta, meta_keys::INDEX_TALLIES_RUN, boot.to_be_bytes().to_vec());
+    batch.put(Keyspace::Meta, meta_keys::INDEX_ARRAYS_RUN, boot.to_be_bytes().to_vec());
     batch
 }
 

@@ -128,6 +128,8 @@ keys! {
     INDEX_STATES = b"index/";
     /// The boot ID of the last process that kept the tallies current. Release 0.6.0 does not.
     INDEX_TALLIES_RUN = b"index-tallies/run";
+    /// The boot ID of the last process whose tallies counted the values with two arrays. Release 0.8.0 does not.
+    INDEX_ARRAYS_RUN = b"index-tallies/two-arrays";
     /// The change logs. The node state, which is small and must be readable, sorts before them.
     CHANGE_LOGS = b"~changes/";
     /// Each index's counts in each partition.

@@ -125,7 +125,11 @@ impl Rows {
     fn add_value(&mut self, json: &str, paths: &[Path]) -> Option<()> {
         let fields: Vec<_> = paths.iter().map(|path| Field::find(json, path, self.version)).collect::<Option<_>>()?;
         let has_later_array = fields.iter().skip(1).any(|field| field.array().is_some());
-        if has_later_array && self.version == IndexVersion::V1 { None } else { self.add(fields) }
+        if has_later_array && self.version == IndexVersion::V1 {
+            self.has_two_arrays = has_two_arrays(&fields);
+            return None;
+        }
+        self.add(fields)
     }
 
     /// Adds a row for each element of the fields' array, or one row if they have none. Returns `None` for two arrays.
@@ -134,7 +138,7 @@ impl Rows {
             self.found.push(Row(fields.into_iter().filter_map(Field::into_scalar).collect()));
             return Some(());
         };
-        if fields.iter().filter_map(Field::array).any(|other| !std::ptr::eq(other, array)) {
+        if has_two_arrays(&fields) {
             self.has_two_arrays = true;
             return None;
         }
@@ -155,6 +159,11 @@ impl Rows {
         });
         self.add(within.collect::<Option<_>>()?)
     }
+}
+
+fn has_two_arrays(fields: &[Field<'_>]) -> bool {
+    let mut arrays = fields.iter().filter_map(Field::array);
+    arrays.next().is_some_and(|first| arrays.any(|other| !std::ptr::eq(other, first)))
 }
 
 /// Returns the text of a value that may be JSON.

@@ -247,3 +247,33 @@ async fn tallies_are_counted_again_after_an_earlier_release_has_run() {
     assert_eq!(member().await.not_indexed, 3);
     running.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn value_with_two_arrays_closes_an_index_that_release_0_8_has_built() {
+    let _cpu = cpu::shared().await;
+    let running = Running::with_documents(10, 0).await;
+    let two_arrays = Payload { value: Some(r#"{"field":[1],"padding":[2]}"#.into()), ..Payload::default() };
+    running.fill("large", 10..11, two_arrays).await;
+    let spec = IndexSpec::new(["/field", "/padding"]);
+    running.node.create_index(bucket("large"), "i".into(), spec, TIMEOUT).await.unwrap();
+    let is_counted = async |running: &Running| {
+        let member = running.node.indexes(bucket("large"), TIMEOUT).await.unwrap().remove(0).members.remove(0);
+        member.counted && member.state == quorate::indexes::BuildState::Built
+    };
+    until("the index is built", async || is_counted(&running).await).await;
+
+    // That release has the value only under "not indexed". The fourth number of a tally counts the truncated ones.
+    let mut outdated = Batch::new();
+    outdated.delete(Keyspace::Meta, "index-tallies/two-arrays");
+    for row in running.store.rocks.scan(Keyspace::Meta, Bound::Included(b"~index-"), Bound::Excluded(b"~index/")) {
+        let (key, tally) = row.unwrap();
+        outdated.put(Keyspace::Meta, key, [&tally[..24], &[0; 8], &tally[32..]].concat());
+    }
+    let running = running.stop().await.start_with(|store| _ = store.commit(outdated, Durability::Os).unwrap()).await;
+    until("the values are counted", async || is_counted(&running).await).await;
+    assert_eq!(running.count(1).await.unwrap_err().code, ErrorCode::QuorumUnavailable);
+
+    merge(&running.node, "large", 10, 1, tombstone()).await;
+    running.expect_rows(1, 10).await;
+    running.finish().await;
+}

@@ -133,6 +133,17 @@ impl Tallies {
         self.insert(partition, tally);
     }
 
+    /// Resets the tallies whose totals are doubted, and adds their rows to `batch`.
+    pub(super) fn recount(&mut self, is_doubted: impl Fn(Totals) -> bool, batch: &mut Batch) {
+        for (partition, tally) in self.by_partition.clone().into_iter().filter(|(_, tally)| is_doubted(tally.totals)) {
+            self.set(
+                partition,
+                Tally { counted_through: Some(Bytes::new()), totals: Totals::default(), ..tally },
+                batch,
+            );
+        }
+    }
+
     /// Ignores the tally of an earlier build. Another thread can start a new build while a batch is being prepared.
     fn insert(&mut self, partition: PartitionId, tally: Tally) {
         if tally.build == self.build {
