@@ -1,18 +1,20 @@
 //! An empty bucket gets other replica counts without a member that is down, and no write is lost or missed.
 
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
 use quorate::kv::admin::{BucketAdmin as _, NodeView as _, Precondition, PurgeOptions};
 use quorate::kv::{Error, ErrorCode, ReadOptions, WriteOptions};
 use quorate::platform::transport::messages::RequestBody;
 use quorate::protocol::quorum::Level;
 use quorate::protocol::types::Bucket;
-use quorate::sim::cluster::Setup;
+use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::time::SimTime;
 use serde_json::{Value, json};
 
 use crate::down_members::{admit, complete, start};
 use crate::harness::{SECOND, kill_and_wait, sim, values};
 use crate::sweep::scenario_seeds;
-use crate::world::{World, id};
+use crate::world::{World, id, is_message, needs};
 
 const BUCKET: &str = "orders";
 const MEMBERS: usize = 6;
@@ -181,6 +183,39 @@ fn quorum_read_sees_a_write_that_raced_with_the_creation() {
             });
         }
     }
+}
+
+/// Cuts off one owner of a key before the change, and another once it has confirmed that the bucket is empty.
+async fn old_replicas_do_not_report_a_new_key_as_missing(time: SimTime, broken: Option<&'static str>) -> bool {
+    let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
+    let world = start(time, Setup { wraps, partitions: 64, ..Setup::new(1, MEMBERS) }).await;
+    let owners = |key: &str| world.owners(&id(BUCKET, key));
+    let key = keys().find(|key| owners(key).contains(&DOWN) && !owners(key).contains(&0)).unwrap();
+    let late = owners(&key).into_iter().find(|owner| *owner != DOWN).unwrap();
+
+    let has_confirmed = AtomicBool::new(false);
+    world.lose(move |from, to, body| {
+        let is_cut = has_confirmed.fetch_or(to == late && is_message(body, "buckets.fence"), SeqCst);
+        let is_outside = |machine| machine == DOWN || is_cut && machine == late;
+        is_outside(from) != is_outside(to)
+    });
+    time.sleep(20 * SECOND).await;
+    set(&world, &json!({"n": 5})).await.unwrap();
+    time.sleep(30 * SECOND).await;
+    put(&world, 0, &key, Level::Quorum).await.unwrap();
+
+    let mut is_refused = true;
+    for machine in [late, DOWN] {
+        is_refused &= read(&world, machine, &key).await.is_err();
+    }
+    world.heal();
+    time.sleep(30 * SECOND).await;
+    assert_eq!(read(&world, late, &key).await.unwrap(), ["v"]);
+    is_refused
+}
+
+needs! {
+    old_replicas_do_not_report_a_new_key_as_missing: IGNORE_FENCE;
 }
 
 #[test]

@@ -3,6 +3,9 @@
 //! A node checks for a fence after a write is stored and before it is acknowledged. A search for the bucket's values
 //! that begins after the fence therefore finds every write that the node will acknowledge under that layout.
 //!
+//! Reads wait for it too. A node that is cut off after its fence would otherwise complete a quorum of the old replicas,
+//! which lack the keys that the next layout has placed elsewhere.
+//!
 //! A fence ends with any newer layout, or when its owner lifts it without having proposed one. It never ends by time
 //! alone, because a proposal may be decided much later. A node with an old fence proposes an unchanged layout instead.
 
@@ -169,7 +172,7 @@ impl WriteFences<'_> {
         Ok(())
     }
 
-    /// Waits until a write that was routed under the layout `routed` may be stored or acknowledged.
+    /// Waits until a request that was routed under the layout `routed` may be served, stored or acknowledged.
     pub(crate) async fn pass(
         self,
         bucket: &Bucket,

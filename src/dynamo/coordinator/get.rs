@@ -22,7 +22,7 @@ use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedRead, ReadRequirements, SessionFloor};
 use super::restart_retry::RestartRetry;
 use super::state::Coordinator;
-use crate::dynamo::cluster::LayoutSnapshot;
+use crate::dynamo::cluster::{LayoutSnapshot, WriteFences};
 use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, RepairMode};
 use crate::platform::transport::messages::RequestBody;
 use crate::platform::transport::messages::gc::GcRequest;
@@ -72,6 +72,11 @@ impl Coordinator {
         let mut layout_retry = LayoutRetry::new(self);
         let mut restart_retry = RestartRetry::new(began, deadline);
         loop {
+            let fences = WriteFences(&self.inner.layout_manager);
+            if fences.is_fenced(&id.bucket) {
+                Box::pin(fences.wait(&id.bucket, || deadline)).await?;
+            }
+
             let located = read.locate(id)?;
             // Reject an invalid consistency level before forwarding: every node would reject it.
             let requirements = self.plan_read(&located, options, floor)?;
@@ -140,7 +145,9 @@ impl Coordinator {
             let snapshot = Arc::clone(&located.snapshot);
             let id = located.id.clone();
             let requirements = self.plan_read(&located, read.options, floor)?;
-            let found = match self.check_read_available(&located, &requirements) {
+            let fences = WriteFences(&self.inner.layout_manager);
+            let passed = fences.pass(&id.bucket, snapshot.newest(), || read.deadline).await.map_err(Error::from);
+            let found = match passed.and_then(|()| self.check_read_available(&located, &requirements)) {
                 Ok(()) => Box::pin(self.read_with_floor(located, requirements, read)).await,
                 Err(short) => Err(short),
             };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::DataService;
 use crate::dynamo::cluster::LayoutSnapshot;
-use crate::dynamo::cluster::{FENCE_TIMEOUT, WriteFences};
+use crate::dynamo::cluster::{FENCE_TIMEOUT, Fenced, WriteFences};
 use crate::dynamo::coordinator::validation::{malformed, refusal_reply, replica_error_reply};
 use crate::dynamo::replica::{DigestRead, MergeCause, MergeRequest, ValueHintRequest};
 use crate::platform::env::rare_paths;
@@ -26,6 +26,9 @@ impl DataService {
             Err(refused) => return refusal_reply(refused),
         };
         let partition = found.place.partition;
+        if !is_for_recovery && let Err(fenced) = self.pass_fences(snapshot, &found.id.bucket).await {
+            return Reply::refused(RefusalCode::Layout, fenced.to_string());
+        }
 
         // Order matters: take the epoch before reading the record, and the sealed epoch after.
         let epoch = self.node().replica.gc().epoch(partition).0;
@@ -155,11 +158,15 @@ impl DataService {
 
     /// Acknowledges a stored write or hint, once it has passed the bucket's write fences.
     async fn acknowledge(&self, snapshot: &LayoutSnapshot, bucket: &Bucket, ack: WriteAck) -> Reply {
-        let inner = self.node();
-        let deadline = || inner.env.clock.now() + FENCE_TIMEOUT;
-        match WriteFences(&inner.layout_manager).pass(bucket, snapshot.newest(), deadline).await {
+        match self.pass_fences(snapshot, bucket).await {
             Ok(()) => Reply::new(ReplyBody::Written(ack)),
             Err(fenced) => Reply::refused(RefusalCode::Layout, fenced.to_string()),
         }
+    }
+
+    async fn pass_fences(&self, snapshot: &LayoutSnapshot, bucket: &Bucket) -> Result<(), Fenced> {
+        let inner = self.node();
+        let deadline = || inner.env.clock.now() + FENCE_TIMEOUT;
+        WriteFences(&inner.layout_manager).pass(bucket, snapshot.newest(), deadline).await
     }
 }

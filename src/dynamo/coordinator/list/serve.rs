@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{MAX_REPLY_BYTES, MAX_REPLY_KEYS, page_digest};
-use crate::dynamo::cluster::LayoutSnapshot;
+use crate::dynamo::cluster::{LayoutSnapshot, WriteFences};
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::coordinator::validation::{check_generation, malformed_refusal, refusal_reply};
 use crate::dynamo::peers::Caller;
@@ -116,6 +116,9 @@ pub(super) async fn scan_local_keys(
 
     // Leave time for the reply to reach the coordinator.
     let deadline = coordinator.now() + budget / 4 * 3;
+    let passed = WriteFences(&coordinator.inner.layout_manager).pass(&wanted.bucket, layout, || deadline).await;
+    passed.map_err(|fenced| RefusalReply::new(RefusalCode::Layout, fenced.to_string()))?;
+
     let replica = &coordinator.inner.replica;
     let mut read: Vec<WirePartitionEpochs> = Vec::new();
     if wanted.dead {
