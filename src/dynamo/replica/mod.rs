@@ -101,7 +101,7 @@ use runner::{run_inline, run_on_thread};
 use shard::{Op, QUEUE, Shard};
 use shared::Shared;
 use shared_commit::{MAX_WAIT, SharedCommits};
-use upkeep::{class, expiry_holds};
+use upkeep::{class, expiry_holds, open_promises};
 
 #[cfg(feature = "backup")]
 pub(crate) use recovery::copied;
@@ -161,6 +161,7 @@ struct Inner {
     clock: Arc<dyn Clock>,
     expiry_grace: Duration,
     expiry_holds: Arc<expiry_holds::ExpiryHolds>,
+    open_promises: Arc<open_promises::OpenPromises>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     blocking: Blocking,
 }
@@ -261,6 +262,7 @@ impl Replica {
             clock: Arc::clone(&env.clock),
             expiry_grace: options.max_clock_drift.max(options.idempotency_window),
             expiry_holds: Arc::default(),
+            open_promises: Arc::default(),
             threads: Mutex::default(),
             blocking: env.blocking,
         };

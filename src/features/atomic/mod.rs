@@ -26,13 +26,15 @@ mod votes;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tracing::debug;
+
 use self::bundles::{Bundler, StepBundle, VoteBundle};
 pub(crate) use self::key_queues::KeyQueues;
 pub(crate) use self::pages::PageLoader;
 use self::pages::PageMemory;
 use self::queue::ProposerQueues;
 use self::seen_locks::SeenLocks;
-use crate::datatypes::atomic::{Applied, Operation};
+use crate::datatypes::atomic::{Action, Applied, Operation};
 use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::coordinator::Coordinator;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
@@ -48,6 +50,8 @@ use crate::protocol::types::{Mono, ObjectId, Stamp, StoreId, TraceId};
 
 /// Time after a pause in which a node works off the requests that waited for it.
 const STALE_REQUEST_TIME: Duration = Duration::from_millis(500);
+/// Timeout of the read that completes a failed proposer's round.
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An operation on a key in a linearizable bucket, with its request options.
 #[derive(Clone, Debug)]
@@ -138,7 +142,23 @@ impl Proposer {
         peers.register(proposer.clone(), |this, caller, bundle: StepBundle| {
             bundles::serve(this, caller, bundle, Self::serve_operation)
         });
+        env.tasks.spawn(proposer.clone().complete_open_promises());
         proposer
+    }
+
+    /// Reads each key in which a scrub has found a promise. That proposes the key's state again, which GC can then collect.
+    async fn complete_open_promises(self) {
+        loop {
+            for id in self.inner.replica.upkeep().take_open_promises().await {
+                let operation = Operation::new(Action::Read);
+                let timeout = COMPLETION_TIMEOUT;
+                let plan =
+                    AtomicPlan { operation, level: Level::Quorum, durable: 0, timeout, explain: false, trace: None };
+                if let Err(error) = self.apply(&id, plan).await {
+                    debug!(%error, "cannot complete a failed proposer's round; the next scrub will retry");
+                }
+            }
+        }
     }
 
     pub(crate) fn coordinator(&self) -> &Coordinator {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::Version;
 use quorate::dynamo::replica::Reserve;
-use quorate::kv::admin::BucketAdmin as _;
+use quorate::kv::admin::{BucketAdmin as _, WorkerAdmin as _, WorkerCommand};
 use quorate::listing::ListOptions;
 use quorate::options::{Lifetime, ReadOptions, WriteOptions, WriteRequest};
 use quorate::platform::transport::messages::RequestBody;
@@ -295,5 +295,26 @@ fn listing_shows_one_value_beside_a_promise_and_only_a_chosen_version() {
             assert!(key.siblings == 1 && key.etag.version() != version, "{key:?}");
             assert!(key.values.iter().flatten().all(|view| view.value == Some("value".into())), "{key:?}");
         }
+    });
+}
+
+#[test]
+fn scrub_frees_a_deleted_key_that_has_the_promise_of_a_failed_proposer() {
+    sim(1, |time| async move {
+        let (world, [first, second, third, _]) = start(time, None).await;
+        let is_stored = |machine| !world.cluster.audit(machine).records.is_empty();
+        world.submit(first, WriteRequest::put(id("k"), "value")).await.unwrap();
+        world.submit(first, WriteRequest::delete(id("k"))).await.unwrap();
+        world.kill_noticeably(first).await;
+        world.lose(|_, _, request| is_vote(request));
+        assert_eq!(world.increment(second).await.unwrap_err().outcome, Outcome::NotApplied);
+        time.sleep(10 * SECOND).await;
+        world.heal();
+        world.revive(first).await;
+
+        let is_freed = || ![first, second, third].into_iter().any(is_stored);
+        assert!(!world.cluster.until(120 * SECOND, is_freed).await, "GC must keep a promise");
+        world.cluster.node(second).unwrap().steer("scrub", WorkerCommand::Run).unwrap();
+        assert!(world.cluster.until(600 * SECOND, is_freed).await);
     });
 }

@@ -11,6 +11,7 @@ pub(super) mod gc;
 pub(super) mod leaves;
 mod maintenance;
 pub(super) mod old_copies;
+pub(super) mod open_promises;
 pub(super) mod pressure;
 pub(super) mod scan;
 pub(super) mod scrub;

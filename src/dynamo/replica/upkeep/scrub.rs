@@ -27,6 +27,7 @@ use tracing::{error, warn};
 
 use super::class::{Classes, bucket_prefix_of};
 use super::leaves::{Element, LeafSums, Suspects, no_rest};
+use super::open_promises::OpenPromises;
 use super::scan::{Limit, Span};
 use crate::dynamo::replica::health::Health;
 use crate::dynamo::replica::index::{index_digest, index_entry};
@@ -152,7 +153,8 @@ impl Upkeep<'_> {
             let classes = Arc::clone(&self.replica.recovery().key_facts(partition).classes);
             let grid = self.replica.inner.grid;
             let span = span.clone();
-            let check = move |storage: &dyn Storage| scrub_if_intact(storage, grid, &classes, &span);
+            let promises = Arc::clone(&self.replica.inner.open_promises);
+            let check = move |storage: &dyn Storage| scrub_if_intact(storage, grid, &classes, &promises, &span);
             if let Some(done) = self.replica.run_read(partition, check).await? {
                 return Ok(done);
             }
@@ -167,7 +169,13 @@ impl Upkeep<'_> {
 }
 
 /// Verifies a chunk without changing anything. Returns `None` unless its records and index entries agree.
-fn scrub_if_intact(storage: &dyn Storage, grid: Grid, classes: &Classes, span: &Span) -> Option<Scrubbed> {
+fn scrub_if_intact(
+    storage: &dyn Storage,
+    grid: Grid,
+    classes: &Classes,
+    promises: &OpenPromises,
+    span: &Span,
+) -> Option<Scrubbed> {
     let mut entries = span.scan(storage, Keyspace::Index);
     let records = span.read(storage, Keyspace::Objects, Limit { keys: KEYS, bytes: BYTES }).ok()?;
     let mut done = Scrubbed { keys: records.items.len() as u64, next: records.next, ..Scrubbed::default() };
@@ -177,7 +185,12 @@ fn scrub_if_intact(storage: &dyn Storage, grid: Grid, classes: &Classes, span: &
         let (indexed, entry) = entries.next()?.ok()?;
         done.bytes += record.len() as u64;
         let digest = digest_of_record(&record);
-        let hour = hour_of(decode_object(record).ok()?.horizon());
+        let object = decode_object(record).ok()?;
+        if object.has_promise() {
+            promises.add(&stored);
+        }
+
+        let hour = hour_of(object.horizon());
         if indexed != stored || Entry::of(&entry) != Entry::Valid(digest, hour) {
             return None;
         }
