@@ -14,6 +14,7 @@ use super::failure::Failure;
 use super::outage;
 use crate::datatypes::atomic::{Action, Applied, Operation, Rejection};
 use crate::datatypes::redis::{Program, Protocol};
+use crate::kv::keyspace::KeyspaceKind;
 use crate::kv::{Error, ErrorReason, Outcome, WriteAnswer, WriteRequest};
 use crate::protocol::types::ObjectId;
 use crate::protocol::types::retry::AttemptLookup;
@@ -46,8 +47,10 @@ impl Database<'_> {
     /// Submits a write to a bucket without atomic operations.
     pub(super) async fn submit_once(&self, mut request: WriteRequest) -> Result<WriteAnswer, Error> {
         request.options.idempotency_key = Some(format!("{:032x}", self.server.env.entropy.u128()).into());
-        // No proxy can copy this request, and its repeats have their age, so a first attempt needs no read.
-        request.lookup = AttemptLookup::Never;
+        // No proxy can copy this request, and its repeats have their age, so a first attempt needs no read. An increment
+        // does, because its command has read nothing, and its coordinator may have missed an `EXPIRE`.
+        let is_increment = matches!(self.kind, KeyspaceKind::Mergeable(_)) && request.options.context.is_none();
+        request.lookup = if is_increment { AttemptLookup::UnlessMerged } else { AttemptLookup::Never };
 
         let attempt = |retry_age| self.server.node.submit(WriteRequest { retry_age, ..request.clone() });
         self.repeat_while_unknown(attempt).await

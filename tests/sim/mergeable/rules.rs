@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use quorate::kv::Update;
-use quorate::options::{Lifetime, ReadOptions, WriteOptions, WriteRequest};
+use quorate::node::unstable::redis_port;
+use quorate::options::{Lifetime, ReadOptions, RedisOptions, WriteOptions, WriteRequest};
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::SimTime;
 use quorate::{Error, Level, ObjectId, Outcome};
 use serde_json::{Value, json};
+use tokio::io::BufReader;
 
 use super::{have_converged, json_of};
 use crate::harness::{SECOND, kill_and_wait, sim};
@@ -42,8 +44,11 @@ fn is_replication(request: &RequestBody) -> bool {
 }
 
 impl World {
+    /// Without an idempotency key, skips the read that would hide most faults.
     async fn patch(&self, machine: usize, update: Update, options: WriteOptions) -> Result<Value, Error> {
+        let skips_read = options.idempotency_key.is_none();
         let request = WriteRequest::update(key(), update).with_options(options);
+        let request = if skips_read { request.in_one_round_trip() } else { request };
         Ok(json_of(&self.cluster.kv(machine).unwrap().submit(request).await?.siblings.unwrap()))
     }
 
@@ -126,6 +131,47 @@ fn restarted_replica_does_not_revive_a_key_that_expired_while_it_was_down() {
             }
         }
         panic!("the update was never applied");
+    });
+}
+
+#[test]
+fn counter_outlives_a_missed_ttl_only_with_one_round_trip() {
+    for (in_one_round_trip, expected) in [(false, 100), (true, 111)] {
+        sim(1, |time| async move {
+            let (world, [first, _, third, _]) = start(time, "counter", None).await;
+            world.count(first, 1, at(Level::All)).await.unwrap();
+            world.lose(move |_, to, request| to == third && is_replication(request));
+            world
+                .count(first, 10, WriteOptions { ttl: Lifetime::For(SECOND / 100), ..at(Level::Quorum) })
+                .await
+                .unwrap();
+            time.sleep(SECOND / 50).await;
+
+            let request = WriteRequest::increment(key(), 100);
+            let request = if in_one_round_trip { request.in_one_round_trip() } else { request };
+            world.cluster.kv(third).unwrap().submit(request).await.unwrap();
+            assert_eq!(world.merged_value().await, json!(expected));
+        });
+    }
+}
+
+#[test]
+fn redis_counter_does_not_outlive_a_missed_expiry() {
+    sim(1, |time| async move {
+        let (world, _) = start(time, "counter", None).await;
+        world.configure("redis0", json!({"mode": "counter"})).await;
+        let [first, _, third, _] = world.by_ownership("redis0");
+        let call = async |machine, command| {
+            let port = redis_port(&world.cluster.node(machine).unwrap(), &RedisOptions::default());
+            crate::redis::Connection(BufReader::new(port.connect())).try_call(command).await.unwrap()
+        };
+        assert_eq!(call(first, "INCR k").await, "1");
+        time.sleep(SECOND).await;
+
+        world.lose(move |_, to, request| to == third && is_replication(request));
+        assert_eq!(call(first, "PEXPIRE k 20").await, "1");
+        time.sleep(SECOND / 25).await;
+        assert_eq!(call(third, "INCR k").await, "1");
     });
 }
 

@@ -121,7 +121,9 @@ impl Coordinator {
         };
         // A copy that looks live may have missed a `ttl` that has already passed.
         let is_live = LocalCopy::of(found, self.inner.env.clock.wall()) == LocalCopy::Live;
-        let is_missing = self.inner.peers.has_incoming_hints() || !is_live;
+        // An update with an idempotency key reads anyway, to look for another attempt.
+        let needs_own_read = write.request.is_none() && write.lookup != AttemptLookup::Never;
+        let is_missing = needs_own_read || self.inner.peers.has_incoming_hints() || !is_live;
         self.fetch_missing(located, write, lookup, is_missing).await.map(|read| CaughtUp { read, _memory: permit })
     }
 
