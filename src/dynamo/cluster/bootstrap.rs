@@ -107,6 +107,8 @@ struct Inner {
     rule: FoundingRule,
     /// Number of calls of `init` in progress.
     inits: AtomicUsize,
+    /// Whether a call of `init` has reported that it created the cluster.
+    has_reported_init: AtomicBool,
     cluster_exists: Option<ClusterEvidence>,
     replacement_guard: ReplacementGuard,
     is_fleet: bool,
@@ -150,6 +152,7 @@ impl ClusterService {
             seed_lookup: SeedLookup::new(&options.terms.seeds),
             rule,
             inits: AtomicUsize::new(0),
+            has_reported_init: AtomicBool::new(false),
             is_fleet: fleet.is_some(),
             contacts: fleet.map(|memory| memory.contacts.clone()).unwrap_or_default(),
             has_found_cluster: AtomicBool::new(false),

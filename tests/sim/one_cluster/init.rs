@@ -56,6 +56,20 @@ fn init_that_has_timed_out_creates_no_cluster_later() {
 }
 
 #[test]
+fn only_one_of_two_concurrent_inits_reports_the_creation() {
+    sim(1, |time| async move {
+        let cluster = Cluster::new(time, Setup::new(1, 3));
+        set_seeds(&cluster, 0, 1);
+        cluster.start(0).await.unwrap();
+        time.sleep(5 * SECOND).await;
+        let node = cluster.node(0).unwrap();
+        let (one, other) = tokio::join!(biased; node.init(), node.init());
+        assert_ne!(one.unwrap().created, other.unwrap().created);
+        cluster.end();
+    });
+}
+
+#[test]
 fn seed_that_has_met_a_member_lets_no_cluster_form() {
     for (seeds, witness) in [(2, 0), (2, 1), (3, 0), (3, 2)] {
         sim(1, |time| async move {

@@ -57,7 +57,9 @@ impl ClusterService {
             if let Some(snapshot) = inner.manager.snapshot() {
                 let me = &inner.options.me;
                 let is_founder = snapshot.chain.get(1).is_some_and(|first| first.has_member(me.node, me.store));
-                return Ok(if was_empty && is_founder { InitOutcome::Created } else { InitOutcome::Exists });
+                // Of concurrent calls, only one reports the creation.
+                let is_first = was_empty && is_founder && !inner.has_reported_init.swap(true, Ordering::AcqRel);
+                return Ok(if is_first { InitOutcome::Created } else { InitOutcome::Exists });
             }
 
             // Before the end of its first round, the node may yet find its cluster.
