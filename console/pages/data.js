@@ -19,7 +19,7 @@ const kind = ({ role, mode }) => (role === 'cache' ? 'cache' : mode);
 
 export function DataPage({ params, cluster }) {
   const [changes, setChanges] = useState(0);
-  const polled = useResource(() => get('v1/buckets', { all: true, statistics: true }), [], { intervalMs: USAGE_POLL_MS });
+  const polled = useResource(() => get('v1/buckets', { all: true, statistics: true, allow_gaps: true }), [], { intervalMs: USAGE_POLL_MS });
   const usage = polled.error ? null : polled.data;
   const onChange = () => setChanges((before) => before + 1);
   return html`<h1 class="hidden">Data</h1>
@@ -36,7 +36,7 @@ export function DataPage({ params, cluster }) {
 }
 
 function Buckets({ selected, changes }) {
-  const buckets = useResource(() => get('v1/buckets', { all: true }), [], { refreshOn: [changes, selected] });
+  const buckets = useResource(() => get('v1/buckets', { all: true, allow_gaps: true }), [], { refreshOn: [changes, selected] });
   const [typed, setTyped] = useState('');
   const item = (settings) =>
     html`<li>

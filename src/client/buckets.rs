@@ -25,15 +25,28 @@ impl Client {
         self.send_bucket_request(Request::new(Method::GET, ("/v1/buckets".into(), Vec::new())), timeout).await
     }
 
-    /// Lists the buckets that have settings or data. The node queries every member.
+    /// Lists the buckets that have settings or data. Fails if too few replicas of some partition answer.
     pub async fn all_buckets(&self, timeout: Duration) -> Result<BucketList, Error> {
-        let request = Request::new(Method::GET, ("/v1/buckets".into(), vec![("all", "true".into())]));
-        self.send_bucket_request(request, timeout).await
+        self.list_buckets(&[], timeout).await
+    }
+
+    /// Like [`Client::all_buckets`], but names the missing members in the result instead of failing.
+    pub async fn all_buckets_allowing_gaps(&self, timeout: Duration) -> Result<BucketList, Error> {
+        self.list_buckets(&["allow_gaps"], timeout).await
     }
 
     /// Like [`Client::all_buckets`], with each bucket's size and its requests in the last minute.
     pub async fn bucket_statistics(&self, timeout: Duration) -> Result<BucketList, Error> {
-        let query = vec![("all", "true".into()), ("statistics", "true".into())];
+        self.list_buckets(&["statistics"], timeout).await
+    }
+
+    /// Like [`Client::bucket_statistics`], but names the missing members in the result instead of failing.
+    pub async fn bucket_statistics_allowing_gaps(&self, timeout: Duration) -> Result<BucketList, Error> {
+        self.list_buckets(&["statistics", "allow_gaps"], timeout).await
+    }
+
+    async fn list_buckets(&self, flags: &[&'static str], timeout: Duration) -> Result<BucketList, Error> {
+        let query = ["all"].iter().chain(flags).map(|flag| (*flag, "true".into())).collect();
         self.send_bucket_request(Request::new(Method::GET, ("/v1/buckets".into(), query)), timeout).await
     }
 

@@ -54,7 +54,7 @@ fn requested_levels_apply_with_a_node_down() {
     }
     let batch = r#"{"ops":[{"op":"put","bucket":"b","key":"k","value":"v","ttl":60}]}"#;
     expect_http(base, "POST /v1/batch|Quorate-W: all", batch, 200, "quorum_unavailable");
-    assert!(stderr(&run(0, base, "bucket list")).contains("only on n3"));
+    assert!(stdout(&run(0, base, "bucket list")).contains("careful"));
 }
 
 #[test]

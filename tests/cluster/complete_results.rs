@@ -4,6 +4,8 @@
 use serde_json::{Map, Value, json};
 
 use crate::support::cpu;
+use crate::support::process::quorate;
+use crate::support::redis::Connection;
 use crate::support::wait::until;
 use crate::usage::Cluster;
 
@@ -55,6 +57,44 @@ async fn listings_and_counts_need_the_replicas_that_a_read_needs() {
     for request in ["GET /v1/buckets/b/keys?r=one", "GET /v1/buckets/weak/keys"] {
         assert_eq!(expect(&cluster, 0, 200, request, "").await["keys"][0]["key"], "k");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn list_of_buckets_is_complete_or_fails() {
+    let _cpu = cpu::shared().await;
+    let mut cluster = three_nodes().await;
+    expect(&cluster, 0, 204, "PUT /v1/kv/b/k?w=all", "v").await;
+    let endpoint = format!("http://{}", cluster.servers[0].client_address());
+    let run = |args: &[&str]| quorate(args.iter().copied()).args(["--endpoint", &endpoint]).output().unwrap();
+
+    cluster.servers[2].kill();
+    let list = expect(&cluster, 0, 200, "GET /v1/buckets?all=true", "").await;
+    assert!(list["buckets"][0]["bucket"] == "b" && list["incomplete"].is_null(), "{list}");
+
+    leave_first_node_alone(&mut cluster).await;
+    assert_eq!(expect(&cluster, 0, 503, "GET /v1/buckets?all=true", "").await["reason"], "incomplete_listing");
+    let list = expect(&cluster, 0, 200, "GET /v1/buckets?all=true&allow_gaps=true", "").await;
+    assert_eq!(list["incomplete"].as_array().unwrap().len(), 2, "{list}");
+    for command in [&["keys"][..], &["bucket", "list"]] {
+        let (strict, lenient) = (run(command), run(&[command, &["--allow-gaps"]].concat()));
+        assert_eq!([strict.status.code(), lenient.status.code()], [Some(4); 2]);
+        assert!(strict.stdout.is_empty() && !lenient.stdout.is_empty(), "{command:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redis_lists_keys_at_the_level_of_the_bucket() {
+    let _cpu = cpu::shared().await;
+    let mut cluster = Cluster::new();
+    cluster.set("node.redis.databases", "0=weak");
+    cluster.start().await;
+    cluster.create("", "weak", json!({"mode": "lww", "r": "one"})).await;
+    expect(&cluster, 0, 204, "PUT /v1/kv/weak/k?w=all", "v").await;
+    leave_first_node_alone(&mut cluster).await;
+
+    let mut redis = Connection::open(&cluster.redis[0]).await.unwrap();
+    assert_eq!(redis.call("SCAN 0").await, "[0, [k]]");
+    assert_eq!(redis.call("DBSIZE").await, "1");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

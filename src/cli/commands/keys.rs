@@ -87,7 +87,7 @@ pub(super) struct KeysArgs {
     #[arg(short, value_name = "R")]
     r: Option<Level>,
     /// Print the keys that are available even if some partitions have too few replicas. The exit code is then 4.
-    #[arg(long, requires = "bucket", conflicts_with = "count")]
+    #[arg(long, conflicts_with = "count")]
     allow_gaps: bool,
     #[command(flatten)]
     connection: ConnectionArgs,
@@ -95,7 +95,7 @@ pub(super) struct KeysArgs {
 
 pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
     let client = client(&args.connection)?.outwaiting_rate_limits();
-    let Some(path) = &args.bucket else { return list_buckets(&client, &args.connection).await };
+    let Some(path) = &args.bucket else { return list_buckets(&client, &args).await };
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
     let bucket = parse_bucket(bucket)?;
     let mut left = args.limit.unwrap_or(u64::MAX);
@@ -163,17 +163,18 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
 }
 
 /// Prints the name of each bucket that has settings, indexes or data.
-async fn list_buckets(client: &Client, connection: &ConnectionArgs) -> Result<(), Failure> {
-    let list = client.all_buckets(connection.timeout.max(ListOptions::default().timeout)).await;
+async fn list_buckets(client: &Client, KeysArgs { allow_gaps, connection, .. }: &KeysArgs) -> Result<(), Failure> {
+    let timeout = connection.timeout.max(ListOptions::default().timeout);
+    let list =
+        if *allow_gaps { client.all_buckets_allowing_gaps(timeout).await } else { client.all_buckets(timeout).await };
     let list = list.map_err(Failure::from_read_error)?;
-    if !list.incomplete.is_empty() {
-        note(&format!("note: buckets stored only on {} may be missing", list.incomplete.join(", ")));
-    }
+
     let line = |bucket: &BucketView| match connection.output {
         Some(Format::Json) => format!("{}\n", json!({ "bucket": bucket.bucket })),
         _ => format!("{}\n", bucket.bucket),
     };
-    print(list.buckets.iter().map(line).collect::<String>())
+    print(list.buckets.iter().map(line).collect::<String>())?;
+    list.check_complete().map_err(Failure::from_read_error)
 }
 
 /// Like [`render_page`], with folders, each key's term, and its context in JSON.

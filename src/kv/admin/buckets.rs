@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BLIND_WRITES, BucketStatistics, BucketValues, CacheView, GuardRails, Placement, blind_writes_name};
 use crate::kv::wire::PageDocument;
-use crate::kv::{Error, ErrorCode, Lifetime, LifetimeError, ListCursor};
+use crate::kv::{Error, ErrorCode, ErrorReason, Lifetime, LifetimeError, ListCursor};
 use crate::platform::env::BoxFuture;
 use crate::protocol::causality::BlindWrites;
 use crate::protocol::causality::mergeable::DataType;
@@ -236,7 +236,7 @@ pub struct Buckets {
 pub struct BucketList {
     /// The buckets, sorted by name.
     pub buckets: Vec<BucketView>,
-    /// Members that did not report all their buckets. An unconfigured bucket stored only there may be missing.
+    /// With `allow_gaps`, the members that did not report all their buckets, if an unconfigured one may therefore be missing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub incomplete: Vec<String>,
     /// The replicas of each bucket, by its name.
@@ -248,6 +248,20 @@ pub struct BucketList {
     /// Members that are up, and did not report their statistics or are still counting their keys after a start.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub uncounted: Vec<String>,
+}
+
+impl BucketList {
+    /// Fails if a bucket may be missing.
+    pub(crate) fn check_complete(&self) -> Result<(), Error> {
+        if self.incomplete.is_empty() {
+            return Ok(());
+        }
+        let detail = format!(
+            "cannot list all buckets, because {} did not answer, or did not finish the search; retry, or allow gaps",
+            self.incomplete.join(", ")
+        );
+        Err(Error::refused(ErrorCode::QuorumUnavailable, detail).with_reason(ErrorReason::IncompleteListing))
+    }
 }
 
 impl From<Buckets> for BucketList {
@@ -643,7 +657,7 @@ pub trait BucketAdmin: Send + Sync {
     }
     /// Lists the configured buckets.
     fn buckets(&self) -> Result<Buckets, Error>;
-    /// Lists the buckets that have settings or data. The default lists only those with settings.
+    /// Lists the buckets that have settings or data, and reports gaps in the result. The default lists only those with settings.
     fn all_buckets(&self, _timeout: Duration) -> BoxFuture<'_, Result<BucketList, Error>> {
         Box::pin(async { self.buckets().map(BucketList::from) })
     }

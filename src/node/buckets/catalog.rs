@@ -1,10 +1,9 @@
 //! Answers what this node knows of each bucket: its kind, its settings and the defaults of its requests.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::names;
+use super::names::{self, StoredNames};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::features::cache::DEFAULT_TTL;
 use crate::kv::admin::{BucketList, BucketRules, BucketValues, BucketView, Buckets, GossipedSettings, HealthWarning};
@@ -84,18 +83,11 @@ impl Catalog {
     }
 
     pub(crate) async fn all(&self, timeout: Duration) -> Result<BucketList, Error> {
-        let layout = self.node.newest_layout()?;
-        let replies = names::of_members(&self.node, &layout, timeout).await;
-        let mut names: BTreeSet<String> = self.configured()?.buckets.into_iter().map(|view| view.bucket).collect();
-        names.extend(layout.indexes().iter().map(|index| index.bucket.to_string()));
-
-        let mut incomplete = Vec::new();
-        for (member, reply) in layout.members().iter().zip(replies) {
-            names.extend(reply.names);
-            if !reply.complete {
-                incomplete.push(member.name.clone());
-            }
-        }
+        let snapshot = self.node.layout_manager.snapshot().ok_or_else(Error::not_in_cluster)?;
+        let StoredNames { mut names, incomplete } =
+            names::of_members(&self.node, &snapshot, self.default_rules().r, timeout).await;
+        names.extend(self.configured()?.buckets.into_iter().map(|view| view.bucket));
+        names.extend(self.node.newest_layout()?.indexes().iter().map(|index| index.bucket.to_string()));
 
         let buckets = names.iter().filter_map(|name| Bucket::new(name).ok()).map(|bucket| self.bucket_view(&bucket));
         Ok(BucketList { buckets: buckets.collect::<Result<_, _>>()?, incomplete, ..BucketList::default() })

@@ -97,17 +97,23 @@ impl Keyspace for Node {
             }
 
             let node = &self.services().state;
+            let r = listing_level(&self.services().requests, bucket);
             let is_store = keys > 0 && node.cache.bucket(bucket).is_none();
-            let lasting = if is_store { count_lasting(node, bucket, timeout).await? } else { 0 };
+            let lasting = if is_store { count_lasting(node, bucket, r, timeout).await? } else { 0 };
             Ok(KeyCount { keys, expiring: keys.saturating_sub(lasting) })
         })
     }
 }
 
+/// Returns the bucket's `r`. The node's own listings of a hidden bucket must find every write.
+fn listing_level(requests: &Requests, bucket: &Bucket) -> Level {
+    if bucket.parent().is_some() { Level::Quorum } else { requests.catalog.rules_of(bucket).r }
+}
+
 /// Counts the keys without an expiry, which a listing at the end of time still shows.
-async fn count_lasting(node: &NodeState, bucket: &Bucket, timeout: Duration) -> Result<usize, Error> {
+async fn count_lasting(node: &NodeState, bucket: &Bucket, r: Level, timeout: Duration) -> Result<usize, Error> {
     let fetch = |after| async move {
-        let plan = ListPlan { keys: MAX_PAGE_KEYS, ..scan_plan(bucket.clone(), after, timeout, Wall(u64::MAX / 2)) };
+        let plan = ListPlan { keys: MAX_PAGE_KEYS, r, ..scan_plan(bucket.clone(), after, timeout, Wall(u64::MAX / 2)) };
         node.coordinator.list_keys(&plan, &ListRange::default(), ListMode::OnlyKeys).await
     };
     let mut pages = Pages::new(Bytes::new(), fetch, |page| page.upto.clone());
@@ -125,7 +131,8 @@ async fn count_lasting(node: &NodeState, bucket: &Bucket, timeout: Duration) -> 
 async fn stored_keys(requests: &Requests, bucket: &Bucket, range: &KeyRange, timeout: Duration) -> Result<Keys, Error> {
     let KeyRange { prefix, after, limit } = range.clone();
     let cursor = (!after.is_empty()).then(|| ListCursor::after(bucket, &prefix, &after));
-    let options = ListOptions { prefix, limit, cursor, r: Level::Quorum, timeout, ..ListOptions::default() };
+    let options =
+        ListOptions { prefix, limit, cursor, r: listing_level(requests, bucket), timeout, ..ListOptions::default() };
     let mut observation = Observation::of_operation(&requests.node, Metric::Listing);
     let mut result = list_range(requests, bucket, &ListRange::default(), options, ListMode::OnlyKeys).await;
     observation.end(&mut result, false);

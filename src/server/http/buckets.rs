@@ -31,10 +31,15 @@ pub(super) async fn list(call: Call<'_>) -> Result<Reply, Problem> {
     let timeout = call.timeout(DEFAULT_TIMEOUT)?;
     let with_data = call.query.flag("all")?;
     let with_statistics = call.query.flag("statistics")?;
+    let allow_gaps = call.query.flag("allow_gaps")?;
     let usage = if with_statistics { call.api.usage.as_ref() } else { None };
     let buckets = async { if with_data { admin.all_buckets(timeout).await } else { Ok(admin.buckets()?.into()) } };
     let (all, usage) = join(buckets, OptionFuture::from(usage.map(|usage| usage.statistics(timeout)))).await;
     let mut all = all?;
+    if !allow_gaps {
+        all.check_complete()?;
+    }
+
     all.buckets.retain(|view| call.caller.can_see(&view.bucket));
     let placement = |view: &BucketView| Some((view.bucket.clone(), admin.placement(&Bucket::new(&view.bucket).ok()?)?));
     all.placements = all.buckets.iter().filter_map(placement).collect();

@@ -317,9 +317,9 @@ pub(super) const TABLE: &[Endpoint] = &[
         id: "listBuckets",
         requires: Requirement::AnyToken,
         description: "List the configured buckets, and with `all=true` also those that only have data or indexes",
-        parameters: &["timeout", "all", "statistics"],
+        parameters: &["timeout", "all", "statistics", "allow_gaps"],
         answers: &[ok(&[json_of::<BucketList>()])],
-        problems: &[BUCKET],
+        problems: &[BUCKET, &[of(ErrorCode::QuorumUnavailable)]],
         serve: Some(|call| Box::pin(buckets::list(call))),
         ..GET
     },

@@ -137,7 +137,7 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
     field(
         "allow_gaps",
         BOOLEAN,
-        "omit the partitions that have too few replicas, and name them in `gaps`, instead of failing",
+        "omit the partitions that have too few replicas, and name them in `gaps` (in a list of buckets, their members in `incomplete`), instead of failing",
     ),
     field(
         "limit",

@@ -27,7 +27,7 @@ use crate::support::wait::until;
 /// Three nodes with Redis listeners.
 pub(crate) struct Cluster {
     pub(crate) servers: Vec<Server>,
-    redis: Vec<String>,
+    pub(crate) redis: Vec<String>,
     http: reqwest::Client,
     root: tempfile::TempDir,
 }

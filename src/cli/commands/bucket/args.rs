@@ -120,6 +120,9 @@ pub(super) enum BucketCommand {
 
 #[derive(Args, Debug)]
 pub(super) struct ListArgs {
+    /// Print the buckets that are found even if some partitions have too few replicas. The exit code is then 4.
+    #[arg(long)]
+    pub(super) allow_gaps: bool,
     #[command(flatten)]
     pub(super) connection: ConnectionArgs,
 }

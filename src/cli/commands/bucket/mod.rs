@@ -104,17 +104,21 @@ fn change_failure(error: &Error) -> Failure {
 async fn list(args: ListArgs) -> Result<(), Failure> {
     let client = client(&args.connection)?;
     let timeout = args.connection.timeout.max(MIN_LIST_TIMEOUT);
-    let listed = client.bucket_statistics(timeout).await.map_err(Failure::from_read_error)?;
-    if !listed.incomplete.is_empty() {
-        note(&format!("note: unconfigured buckets stored only on {} may be missing", listed.incomplete.join(", ")));
-    }
+    let listed = if args.allow_gaps {
+        client.bucket_statistics_allowing_gaps(timeout).await
+    } else {
+        client.bucket_statistics(timeout).await
+    };
+    let listed = listed.map_err(Failure::from_read_error)?;
+
     if !listed.uncounted.is_empty() {
         note(&format!(
             "note: the sizes are too low, because {} did not count all keys yet",
             listed.uncounted.join(", ")
         ));
     }
-    print_as(args.connection.output, &listed, |wide, paint| render_bucket_table(&listed, wide, paint))
+    print_as(args.connection.output, &listed, |wide, paint| render_bucket_table(&listed, wide, paint))?;
+    listed.check_complete().map_err(Failure::from_read_error)
 }
 
 async fn show(args: ShowArgs) -> Result<(), Failure> {

@@ -9,7 +9,7 @@ pub(crate) struct BucketNamesRequest {}
 pub(crate) struct BucketNamesReply {
     #[prost(string, repeated, tag = "1")]
     pub(crate) names: Vec<String>,
-    /// False if the node stopped early, at its deadline, the name limit or a storage error.
+    /// False if the node is unsynced or stopped early, at its deadline, the name limit or a storage error.
     #[prost(bool, tag = "2")]
     pub(crate) complete: bool,
 }
