@@ -34,6 +34,10 @@ async fn expect(cluster: &Cluster, node: usize, status: u16, request: &str, body
 
 async fn leave_first_node_alone(cluster: &mut Cluster) {
     cluster.servers[1..].iter_mut().for_each(|server| server.kill());
+    until_first_node_is_alone(cluster).await;
+}
+
+async fn until_first_node_is_alone(cluster: &Cluster) {
     let is_refused = async || cluster.call(0, "", "GET /v1/kv/b/k", "").await.body["code"] == "quorum_unavailable";
     until("the others are down", is_refused).await;
 }
@@ -71,7 +75,8 @@ async fn list_of_buckets_is_complete_or_fails() {
     let list = expect(&cluster, 0, 200, "GET /v1/buckets?all=true", "").await;
     assert!(list["buckets"][0]["bucket"] == "b" && list["incomplete"].is_null(), "{list}");
 
-    leave_first_node_alone(&mut cluster).await;
+    cluster.servers[1].kill();
+    until_first_node_is_alone(&cluster).await;
     assert_eq!(expect(&cluster, 0, 503, "GET /v1/buckets?all=true", "").await["reason"], "incomplete_listing");
     let list = expect(&cluster, 0, 200, "GET /v1/buckets?all=true&allow_gaps=true", "").await;
     assert_eq!(list["incomplete"].as_array().unwrap().len(), 2, "{list}");

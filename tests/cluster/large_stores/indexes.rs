@@ -257,7 +257,8 @@ async fn value_with_two_arrays_closes_an_index_that_release_0_8_has_built() {
     let spec = IndexSpec::new(["/field", "/padding"]);
     running.node.create_index(bucket("large"), "i".into(), spec, TIMEOUT).await.unwrap();
     let is_counted = async |running: &Running| {
-        let member = running.node.indexes(bucket("large"), TIMEOUT).await.unwrap().remove(0).members.remove(0);
+        let Ok(indexes) = running.node.indexes(bucket("large"), TIMEOUT).await else { return false };
+        let member = &indexes[0].members[0];
         member.counted && member.state == quorate::indexes::BuildState::Built
     };
     until("the index is built", async || is_counted(&running).await).await;
