@@ -1,5 +1,5 @@
-//! Tells the crate whether it is optimised, and whether RocksDB's flushes are incomplete. Also records the directory of a
-//! prebuilt RocksDB in each executable, so that it starts without `LD_LIBRARY_PATH`.
+//! Tells the crate whether it is optimised, has TLS, and whether RocksDB's flushes are incomplete. Also records the directory
+//! of a prebuilt RocksDB in each executable, so that it starts without `LD_LIBRARY_PATH`.
 
 use std::env;
 
@@ -8,6 +8,10 @@ fn main() {
     println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");
     println!("cargo::rustc-check-cfg=cfg(unoptimised)");
     println!("cargo::rustc-check-cfg=cfg(incomplete_flush)");
+    println!("cargo::rustc-check-cfg=cfg(tls)");
+    if env::var_os("CARGO_FEATURE_TLS").is_some() || env::var_os("CARGO_FEATURE_TLS_RING").is_some() {
+        println!("cargo::rustc-cfg=tls");
+    }
     if env::var("OPT_LEVEL").is_ok_and(|level| level == "0") {
         println!("cargo::rustc-cfg=unoptimised");
     }

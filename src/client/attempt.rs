@@ -21,7 +21,7 @@ use crate::kv::{
     ContextToken, Counted, Error, ErrorCode, ErrorReason, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions,
     RepairMode, SiblingView, Value, WriteAnswer, WriteOptions,
 };
-#[cfg(feature = "tls")]
+#[cfg(tls)]
 use crate::platform::security::tls::error::{HANDSHAKE_FAILED, TlsError};
 use crate::protocol::quorum::{Explain, Level};
 use crate::protocol::types::{ObjectId, Trace};
@@ -282,7 +282,7 @@ pub(super) async fn send(
         .map_err(|error| Failure::Rejected(Error::bad_parameter(format!("cannot build the HTTP request: {error}"))))?;
     let response = http.request(built).await.map_err(|error| {
         let not_sent = error.is_connect();
-        #[cfg(feature = "tls")]
+        #[cfg(tls)]
         if not_sent && let Some(cause) = TlsError::find(&error) {
             let error = Error::refused(ErrorCode::Unreachable, format!("{endpoint}: {HANDSHAKE_FAILED}: {cause}"));
             return Failure::NotSent(error.with_reason(ErrorReason::TlsHandshakeFailed));

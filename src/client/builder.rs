@@ -12,7 +12,7 @@ use crate::platform::env::Env;
 /// Create it with [`Client::builder`], or from a [`ClientConfig`].
 ///
 /// ```no_run
-/// # #[cfg(feature = "tls")]
+/// # #[cfg(tls)]
 /// let client = quorate::Client::builder(["https://alpha:7400"])
 ///     .ca_file("certs/ca.crt")
 ///     .token(std::fs::read_to_string("shop.token")?)
@@ -24,7 +24,7 @@ use crate::platform::env::Env;
 pub struct ClientBuilder {
     config: ClientConfig,
     token: Option<String>,
-    #[cfg(feature = "tls")]
+    #[cfg(tls)]
     ca_file: Option<std::path::PathBuf>,
 }
 
@@ -55,7 +55,7 @@ impl From<ClientConfig> for ClientBuilder {
         Self {
             config,
             token: None,
-            #[cfg(feature = "tls")]
+            #[cfg(tls)]
             ca_file: None,
         }
     }
@@ -76,7 +76,7 @@ impl ClientBuilder {
     }
 
     /// Trusts the CAs in this PEM file instead of the system's. Endpoints without a scheme then use `https`.
-    #[cfg(feature = "tls")]
+    #[cfg(tls)]
     pub fn ca_file(mut self, path: impl Into<std::path::PathBuf>) -> Self {
         for endpoint in self.config.endpoints.iter_mut().chain(&mut self.config.admin_endpoints) {
             *endpoint = crate::protocol::types::parse::endpoint_with_scheme(endpoint, "https");
@@ -88,11 +88,11 @@ impl ClientBuilder {
     /// Creates the client without connecting.
     pub fn build(self) -> Result<Client, ClientBuildError> {
         let token = self.token.as_deref().map(authorization).transpose()?;
-        #[cfg(feature = "tls")]
+        #[cfg(tls)]
         let trust = self.ca_file.as_deref().map(crate::platform::security::tls::identity::client_config);
-        #[cfg(feature = "tls")]
+        #[cfg(tls)]
         let trust = trust.transpose().map_err(|error| ClientBuildError::CaFile(error.into()))?;
-        #[cfg(not(feature = "tls"))]
+        #[cfg(not(tls))]
         let trust = None;
         Ok(Client::with_credentials(self.config, Env::real(), trust, token)?)
     }

@@ -195,7 +195,7 @@ impl std::fmt::Debug for Client {
 }
 
 fn parse_endpoints(texts: &[String]) -> Result<Vec<Url>, ClientError> {
-    let supported = |scheme: &str| scheme == "http" || (cfg!(feature = "tls") && scheme == "https");
+    let supported = |scheme: &str| scheme == "http" || (cfg!(tls) && scheme == "https");
     let parse = |text: &String| {
         let url =
             Url::parse(&parse::endpoint(text)).ok().filter(|url| supported(url.scheme()) && url.query().is_none());
@@ -225,7 +225,7 @@ impl Client {
         }
 
         // Loading them is slow, and fails on a machine that has none.
-        #[cfg(feature = "tls")]
+        #[cfg(tls)]
         let trust = if trust.is_none() && nodes.iter().chain(&admin).any(|url| url.scheme() == "https") {
             let system = crate::platform::security::tls::identity::system_client_config();
             Some(system.map_err(|error| ClientError::Http(error.into()))?)

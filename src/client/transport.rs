@@ -30,14 +30,14 @@ const KEEPALIVE: Duration = Duration::from_secs(15);
 pub(super) type Transport = Client<Connector, Full<Bytes>>;
 
 /// The certificates that the client trusts, or `None` if no endpoint uses HTTPS.
-#[cfg(feature = "tls")]
+#[cfg(tls)]
 pub(super) type Trust = Option<rustls::ClientConfig>;
-#[cfg(not(feature = "tls"))]
+#[cfg(not(tls))]
 pub(super) type Trust = Option<std::convert::Infallible>;
 
 type ConnectError = Box<dyn Error + Send + Sync>;
 
-#[cfg_attr(not(feature = "tls"), expect(unused_variables, reason = "only TLS has certificates"))]
+#[cfg_attr(not(tls), expect(unused_variables, reason = "only TLS has certificates"))]
 pub(super) fn new(env: Env, trust: Trust) -> Transport {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
@@ -50,7 +50,7 @@ pub(super) fn new(env: Env, trust: Trust) -> Transport {
 
     let connector = Connector {
         tcp,
-        #[cfg(feature = "tls")]
+        #[cfg(tls)]
         tls: trust.map(|config| std::sync::Arc::new(config).into()),
         env,
     };
@@ -71,7 +71,7 @@ impl Connection for Box<dyn Socket> {
 #[derive(Clone)]
 pub(super) struct Connector {
     tcp: HttpConnector,
-    #[cfg(feature = "tls")]
+    #[cfg(tls)]
     tls: Option<tokio_rustls::TlsConnector>,
     env: Env,
 }
@@ -84,7 +84,7 @@ impl Connector {
             return Ok(Box::new(stream));
         }
 
-        #[cfg(feature = "tls")]
+        #[cfg(tls)]
         if let Some(tls) = self.tls {
             let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
             return Ok(Box::new(tls.connect(host.try_into()?, stream).await?));

@@ -246,6 +246,22 @@ fn lock_file_has_only_registry_crates_and_no_harmful_duplicates() {
     assert!(!versions.contains_key("openssl-sys") && !versions.contains_key("native-tls"));
 }
 
+/// rustls panics in an application that has chosen one provider, if a dependency adds the other.
+#[test]
+fn each_tls_feature_compiles_one_provider() {
+    for (feature, wanted, other) in [("tls", "aws-lc-rs", "ring"), ("tls-ring", "ring", "aws-lc-rs")] {
+        let mut tree = std::process::Command::new(env!("CARGO"));
+        tree.args(["tree", "--locked", "--edges=normal", "--prefix=none", "--no-default-features", "--features"]);
+        let output =
+            tree.arg(format!("client,http,{feature}")).current_dir(env!("CARGO_MANIFEST_DIR")).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+        let crates = String::from_utf8(output.stdout).unwrap();
+        let has = |name| crates.lines().any(|line| line.split(' ').next() == Some(name));
+        assert!(has(wanted) && !has(other), "{feature}:\n{crates}");
+    }
+}
+
 /// Allowed licences. A crate needs one allowed alternative (OR), with every part (AND) on this list.
 const LICENCES: &[&str] = &[
     "Apache-2.0",

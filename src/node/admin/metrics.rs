@@ -72,9 +72,9 @@ fn update_storage_metrics(node: &NodeState) {
 fn update_security_metrics(node: &NodeState) {
     let metrics = &node.metrics.security;
     let policy = node.security.policy();
-    #[cfg(feature = "tls")]
+    #[cfg(tls)]
     let expiry = policy.tls.as_ref().map_or(0, |tls| tls.expires_at());
-    #[cfg(not(feature = "tls"))]
+    #[cfg(not(tls))]
     let expiry = 0;
     metrics.tls_expiry.set(expiry);
     metrics.tls_required.set(policy.requires_tls().into());

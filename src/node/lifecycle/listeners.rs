@@ -157,7 +157,7 @@ impl BoundListeners {
         ] {
             let Some(socket) = socket else { continue };
             let socket = TcpSocket::new(socket, env.clone());
-            #[cfg(feature = "tls")]
+            #[cfg(tls)]
             let socket = crate::server::http::with_tls(socket, &api);
             let stop = listeners.stop.clone();
             listeners.tasks.spawn(serve(socket, routes, connections, limits, env.clone(), Arc::clone(metrics), stop));

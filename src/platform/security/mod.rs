@@ -7,7 +7,7 @@ pub(crate) mod expiry;
 pub(crate) mod file;
 mod options;
 pub(crate) mod policy;
-#[cfg(feature = "tls")]
+#[cfg(tls)]
 pub(crate) mod tls;
 pub(crate) mod tokens;
 

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 pub(crate) use super::options::InvalidSetting;
 use super::options::{AccessOptions, TlsMode, TlsOptions};
-#[cfg(feature = "tls")]
+#[cfg(tls)]
 use super::tls::identity::Identity;
 use super::tokens::Tokens;
 use crate::protocol::pacing::LogLimiter;
@@ -25,7 +25,7 @@ const TOKENS_FILE: &str = "node.access.tokens_file";
 /// The validated contents of the security settings and their files.
 #[derive(Default)]
 pub(crate) struct Policy {
-    #[cfg(feature = "tls")]
+    #[cfg(tls)]
     pub(crate) tls: Option<Identity>,
     /// `None` without a certificate.
     pub(crate) tls_mode: Option<TlsMode>,
@@ -38,18 +38,18 @@ pub(crate) struct Policy {
 
 impl Policy {
     /// Reads and validates the files. `peer_address` is the address at which peers verify this node, if it has peers.
-    #[cfg_attr(not(feature = "tls"), allow(unused_variables, reason = "only TLS needs the address"))]
+    #[cfg_attr(not(tls), allow(unused_variables, reason = "only TLS needs the address"))]
     pub(crate) fn load(
         tls: &TlsOptions,
         access: &AccessOptions,
         peer_address: Option<&str>,
     ) -> Result<Self, InvalidSetting> {
-        if tls.is_enabled() && !cfg!(feature = "tls") {
+        if tls.is_enabled() && !cfg!(tls) {
             return Err(InvalidSetting::new("node.tls.cert_file", "needs a build with the `tls` feature"));
         }
         let tokens = access.tokens_file.as_deref().map(Tokens::load).transpose();
         Ok(Self {
-            #[cfg(feature = "tls")]
+            #[cfg(tls)]
             tls: if tls.is_enabled() { Some(Identity::load(tls, peer_address)?) } else { None },
             tls_mode: tls.is_enabled().then_some(tls.mode),
             tokens: tokens.map_err(|error| InvalidSetting::new(TOKENS_FILE, error))?,
@@ -62,7 +62,7 @@ impl Policy {
     /// Returns this policy with the current contents of the token file, unless that is missing or invalid.
     pub(crate) fn with_current_tokens(&self, access: &AccessOptions) -> Option<Self> {
         Some(Self {
-            #[cfg(feature = "tls")]
+            #[cfg(tls)]
             tls: self.tls.clone(),
             tls_mode: self.tls_mode,
             tokens: Some(Tokens::load(access.tokens_file.as_deref()?).ok()?),
@@ -107,7 +107,7 @@ impl Policy {
     }
 
     fn has_same_tls(&self, other: &Self) -> bool {
-        #[cfg(feature = "tls")]
+        #[cfg(tls)]
         if self.tls != other.tls {
             return false;
         }

@@ -168,7 +168,7 @@ fn refusal_keeps_its_cause_across_the_wire() {
     let refusals = [
         (HandshakeError::Myself.to_string(), RejectionCause::Myself),
         (HandshakeError::WrongSecret.to_string(), RejectionCause::Authentication),
-        #[cfg(feature = "tls")]
+        #[cfg(tls)]
         (crate::platform::security::tls::error::TlsError::ClearTextRefused.to_string(), RejectionCause::Authentication),
         (HandshakeError::PeerTooOld("n1".into()).to_string(), RejectionCause::OldRelease),
         ("no common protocol version: (1, 1) here, (2, 3) there".into(), RejectionCause::OldRelease),

@@ -61,7 +61,7 @@ pub(crate) use console::ListenAddresses;
 pub(crate) use params::check_header_safe;
 pub(crate) use routes::Routes;
 pub use serve::serve;
-#[cfg(feature = "tls")]
+#[cfg(tls)]
 pub(crate) use serve::with_tls;
 
 pub use crate::server::listener::accept::{Accept, ServeLimits, Stream};

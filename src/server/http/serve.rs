@@ -17,7 +17,7 @@ use hyper::service::{HttpService, service_fn};
 use hyper_util::rt::TokioIo;
 use tokio_util::sync::CancellationToken;
 
-#[cfg(feature = "tls")]
+#[cfg(tls)]
 use super::api::Api;
 use super::guarded_body::GuardedBody;
 use super::hang_up::HangUpDetector;
@@ -32,9 +32,9 @@ use crate::protocol::types::Setting;
 use crate::server::listener::accept::{Accept, Protocol, ServeLimits, Stream, accept_loop, respond_and_close};
 use crate::server::listener::connections::{CloseSignal, Connection, Connections};
 use crate::server::listener::response_budget::ResponseBudget;
-#[cfg(feature = "tls")]
+#[cfg(tls)]
 use crate::server::listener::socket::TcpSocket;
-#[cfg(feature = "tls")]
+#[cfg(tls)]
 use crate::server::listener::tls::TlsListener;
 
 /// Serves `routes` on `listener` until `shutdown`, then drains. Returns when all connections have closed. Updated
@@ -53,13 +53,13 @@ pub async fn serve(
 }
 
 /// Applies the node's TLS policy to a socket.
-#[cfg(feature = "tls")]
+#[cfg(tls)]
 pub(crate) fn with_tls(socket: TcpSocket, api: &Api) -> TlsListener {
     TlsListener::new(socket, Arc::clone(&api.security), api.env.clone(), tls_required)
 }
 
 /// Returns the response to a request in clear text when the node requires TLS.
-#[cfg(feature = "tls")]
+#[cfg(tls)]
 fn tls_required(cause: &crate::platform::security::tls::error::TlsError) -> Vec<u8> {
     Problem::new(super::codes::TLS_REQUIRED, format!("{cause}; use https://")).into_last_response()
 }

@@ -13,7 +13,7 @@ pub(crate) mod limits;
 pub(crate) mod open_files;
 pub(crate) mod response_budget;
 pub(crate) mod socket;
-#[cfg(feature = "tls")]
+#[cfg(tls)]
 pub(crate) mod tls;
 pub(crate) mod work_budget;
 mod write_timeout;

@@ -46,7 +46,7 @@ impl Port {
         let env = server.env.clone();
         let metrics = Arc::clone(&server.metrics);
         let socket = TcpSocket::new(listener, env.clone());
-        #[cfg(feature = "tls")]
+        #[cfg(tls)]
         let socket = crate::server::listener::tls::TlsListener::new(
             socket,
             Arc::clone(&server.security),

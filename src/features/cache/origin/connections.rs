@@ -67,6 +67,13 @@ impl Connections {
                 .user_agent(concat!("quorate/", env!("CARGO_PKG_VERSION")));
             #[cfg(feature = "tls")]
             let builder = if is_https { builder } else { builder.tls_certs_only([]) };
+            // Without aws-lc, reqwest would panic unless the application has installed a provider.
+            #[cfg(all(tls, not(feature = "tls")))]
+            let builder = {
+                use crate::platform::security::tls::identity::{distrustful_client_config, system_client_config};
+                let system = if is_https { system_client_config().ok() } else { None };
+                builder.tls_backend_preconfigured(system.unwrap_or_else(distrustful_client_config))
+            };
             builder.build()
         };
         let clients = if is_https { &self.https } else { &self.http };

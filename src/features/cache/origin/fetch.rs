@@ -15,7 +15,7 @@ use crate::features::cache::messages::{CacheRecord, Validators};
 use crate::kv::{Error, Value, wire};
 use crate::platform::env::Env;
 use crate::platform::request::{CallerTrace, RequestContext};
-#[cfg(feature = "tls")]
+#[cfg(tls)]
 use crate::platform::security::tls::error::TlsError;
 
 const MAX_REDIRECTS: usize = 5;
@@ -57,7 +57,7 @@ impl FetchError {
 
 fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     // rustls describes this cause with a dump of every supported algorithm.
-    #[cfg(feature = "tls")]
+    #[cfg(tls)]
     if let Some(cause @ TlsError::UnsupportedSignature(_)) = TlsError::find(error) {
         return cause.to_string();
     }

@@ -60,7 +60,7 @@ pub(super) fn expand(template: &str, key: &[u8]) -> Result<Url, UrlError> {
 
 /// Checks a URL before any connection is made to it.
 pub(super) fn check_allowed(url: &Url, allowed: &[String]) -> Result<(), UrlError> {
-    if !(url.scheme() == "http" || (url.scheme() == "https" && cfg!(feature = "tls"))) {
+    if !(url.scheme() == "http" || (url.scheme() == "https" && cfg!(tls))) {
         return Err(UrlError::Scheme);
     }
     if !url.username().is_empty() || url.password().is_some() {

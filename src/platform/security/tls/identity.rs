@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -169,6 +169,14 @@ pub(crate) fn system_client_config() -> Result<ClientConfig, rustls::Error> {
     Ok(builder.with_platform_verifier()?.with_no_client_auth())
 }
 
+/// Returns a client's configuration that trusts no CA.
+#[cfg(all(feature = "client", not(feature = "tls")))]
+pub(crate) fn distrustful_client_config() -> ClientConfig {
+    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    let builder = builder.expect("the provider supports the default versions");
+    builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth()
+}
+
 /// Returns the name that the certificate at a `host:port` address must have.
 pub(crate) fn server_name(address: &str) -> Result<ServerName<'static>, TlsError> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
@@ -177,7 +185,12 @@ pub(crate) fn server_name(address: &str) -> Result<ServerName<'static>, TlsError
 
 /// Names the provider explicitly, because the process-wide default belongs to the embedding application.
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(aws_lc_rs::default_provider())
+    #[cfg(feature = "tls")]
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
+    #[cfg(not(feature = "tls"))]
+    #[allow(deprecated, reason = "the application has chosen ring")]
+    let provider = rustls::crypto::ring::default_provider();
+    Arc::new(provider)
 }
 
 fn parse<'a>(all: &'a [CertificateDer<'static>]) -> impl Iterator<Item = X509Certificate<'a>> {

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::net::Stream;
-#[cfg(feature = "tls")]
+#[cfg(tls)]
 use super::tls;
 use super::{Identity, Inner, release_gate};
 use crate::platform::transport::address::is_loopback;
@@ -106,12 +106,12 @@ pub(super) async fn authenticate(
     stream: Box<dyn Stream>,
 ) -> Result<AuthenticatedStream, CallError> {
     let mut input = BytesMut::new();
-    #[cfg(feature = "tls")]
+    #[cfg(tls)]
     let (mut stream, has_tls) = match dialled {
         Some(address) => tls::connect(inner, address, stream).await?,
         None => tls::accept(inner, stream, &mut input).await?,
     };
-    #[cfg(not(feature = "tls"))]
+    #[cfg(not(tls))]
     let (mut stream, has_tls) = (stream, false);
 
     let role = if dialled.is_some() { Role::Dialler } else { Role::Listener };
@@ -180,7 +180,7 @@ pub(super) async fn send(stream: &mut Box<dyn Stream>, kind: FrameKind, body: &[
     written.await.map_err(|error| CallError::not_sent(format!("handshake: {error}")))
 }
 
-#[cfg_attr(not(feature = "tls"), allow(unused_variables, reason = "only TLS errors name the address"))]
+#[cfg_attr(not(tls), allow(unused_variables, reason = "only TLS errors name the address"))]
 pub(super) async fn receive(
     inner: &Inner,
     dialled: Option<&str>,
@@ -202,9 +202,9 @@ pub(super) async fn receive(
             Ok(0) => return Err(CallError::not_sent("the peer closed the connection during the handshake")),
             Ok(_) => {}
             // In TLS 1.3, the dialler learns from its first read that its certificate was rejected.
-            #[cfg(feature = "tls")]
+            #[cfg(tls)]
             Err(error) => return Err(tls::io_failure(inner, dialled, &error)),
-            #[cfg(not(feature = "tls"))]
+            #[cfg(not(tls))]
             Err(error) => return Err(CallError::not_sent(format!("handshake: {error}"))),
         }
     }

@@ -27,7 +27,7 @@ mod net;
 mod oversized;
 mod release_gate;
 mod resolver;
-#[cfg(feature = "tls")]
+#[cfg(tls)]
 mod tls;
 
 use std::collections::BTreeMap;
@@ -143,7 +143,7 @@ struct Inner {
     net: Arc<dyn Net>,
     config: TcpConfig,
     secrets: ArcSwap<Secrets>,
-    #[cfg(feature = "tls")]
+    #[cfg(tls)]
     security: ArcSwapOption<crate::platform::security::Security>,
     listener: Mutex<Option<Box<dyn Listener>>>,
     identity: ArcSwapOption<Identity>,
@@ -181,7 +181,7 @@ impl TcpTransport {
             net,
             secrets: ArcSwap::from_pointee(config.secrets.clone()),
             config,
-            #[cfg(feature = "tls")]
+            #[cfg(tls)]
             security: ArcSwapOption::empty(),
             listener: Mutex::new(listener),
             identity: ArcSwapOption::empty(),
