@@ -195,6 +195,8 @@ impl NearCache {
             hits.inc();
             Ok(entry.answer.clone())
         };
+        // A loop of hits must let the invalidations on its thread run.
+        tokio::task::coop::consume_budget().await;
         if let Some(entry) = entries.get(&id).filter(|entry| self.satisfies(entry, &options)) {
             return hit(&entry);
         }

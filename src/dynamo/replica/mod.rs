@@ -420,6 +420,12 @@ impl Replica {
             let _ = queue.send(Op::Stop).await;
             queue.closed().await;
         }
+
+        let replica = self.clone();
+        self.inner.blocking.run(move || replica.finish_shutdown(clean)).await
+    }
+
+    fn finish_shutdown(&self, clean: bool) -> Result<(), StorageError> {
         let threads = std::mem::take(&mut *self.inner.threads.lock());
         for thread in threads {
             // The panic hook has already reported any panic.

@@ -13,7 +13,7 @@ use crate::datatypes::atomic::{Applied, Step};
 use crate::datatypes::transactions::{Fetch, KeyState, TooLarge, View};
 use crate::kv::Error;
 use crate::kv::atomic::{Body, Output};
-use crate::platform::env::compute::{compute, has_threads};
+use crate::platform::env::compute::{can_block_in_place, compute};
 use crate::protocol::types::ObjectId;
 
 /// Size of the loaded keys from which a run of the body may take long.
@@ -98,10 +98,10 @@ impl<'a> KeyLoader<'a> {
         Ok(())
     }
 
-    /// Runs the body. If the view asks for it and the runtime has threads, the run waits for each key that it lacks.
+    /// Runs the body. If the view asks for it and the task may block, the run waits for each key that it lacks.
     pub(super) async fn run(&self, view: &mut View, body: &dyn Body) -> Result<Output, Error> {
         view.begin_run();
-        if !view.wants_fetch() || !has_threads() {
+        if !view.wants_fetch() || !can_block_in_place() {
             return Ok(compute(body.is_heavy() || view.loaded_bytes() > HEAVY_BYTES, || body.run(view)).await);
         }
         let _thread = self.acquire(&self.limits().blocked_runs).await?;

@@ -257,7 +257,7 @@ impl Builder {
 
     /// Turns on TLS for the listeners and mutual TLS for peers, from PEM files. [`Node::reload_credentials`]
     /// rereads them.
-    #[cfg(feature = "tls")]
+    #[cfg(tls)]
     #[must_use]
     pub fn tls(
         mut self,
@@ -273,7 +273,7 @@ impl Builder {
     }
 
     /// Verifies the certificates of peers against this name instead of their addresses, so that all nodes can share one.
-    #[cfg(feature = "tls")]
+    #[cfg(tls)]
     #[must_use]
     pub fn tls_peer_name(mut self, name: impl Into<String>) -> Self {
         self.options.tls.peer_name = Some(name.into());
@@ -478,19 +478,8 @@ impl Builder {
         let address = self.peer_listen_address().to_owned();
         let founding = self.founding_rule();
         self.options.check()?;
-        self.options.read_origin_headers()?;
-        let security = Arc::new(Security::new(self.options.load_security(&self.config)?));
 
-        if self.data_dir.is_some() && self.config.node.machine_boot.is_empty() {
-            // Without this file, a reboot cannot be distinguished from a process restart.
-            let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-            self.config.node.machine_boot = boot.trim().to_owned();
-        }
-        if let Some(data_dir) = &self.data_dir {
-            self.options.membership_file.get_or_insert_with(|| data_dir.join(MEMBERSHIP_FILE));
-        }
-
-        let mut env = self.env.unwrap_or_else(Env::real);
+        let mut env = self.env.take().unwrap_or_else(Env::real);
         env.tasks.use_current_runtime();
         let clock = Arc::new(SkewedClock::new(Arc::clone(&env.clock)));
         if self.host.is_some() {
@@ -503,21 +492,9 @@ impl Builder {
             flush_delay: self.flush_delay.clone(),
             in_memory: None,
         };
-        let storage = match (self.storage, self.data_dir) {
-            (Some(storage), _) => storage,
-            (None, Some(path)) => {
-                #[cfg(feature = "rocksdb")]
-                crate::node::restore::ensure_no_partial_restore(&path)?;
-                let node = &self.config.node;
-                open_storage(&path, node.block_cache, &self.options.resources, node.disk_reserve, self.snapshots_dir)?
-            }
-            (None, None) => stores.replace_in_memory(),
-        };
-        if storage.has_memory_limit() {
-            // The store has the record cache's share of the budget.
-            self.config.node.record_cache = 0;
-        }
-        let storage = stores.wrap(storage);
+        let open = move || self.open_files(&mut stores).map(|opened| (self, stores, opened));
+        let (builder, stores, (security, storage)) = env.blocking.run(open).await?;
+        self = builder;
 
         let transport = match self.transport {
             Some(transport) => transport,
@@ -530,7 +507,7 @@ impl Builder {
                 };
                 let bound = TcpTransport::bind(env.clone(), Arc::new(TokioNet), tcp).await;
                 let bound = bound.map_err(|problem| StartError::Listen { address, problem: problem.to_string() })?;
-                #[cfg(feature = "tls")]
+                #[cfg(tls)]
                 bound.secure(Arc::clone(&security));
                 Arc::new(bound)
             }
@@ -543,7 +520,7 @@ impl Builder {
         let transport = fault_injection.as_ref().map_or(transport, |injection| Arc::clone(&injection.links) as _);
 
         let is_fleet = self.options.fleet.ephemeral;
-        let node = startup::start(NodeParts {
+        let parts = NodeParts {
             host: Host::new(&env),
             config: self.config,
             options: self.options,
@@ -553,8 +530,59 @@ impl Builder {
             fault_injection,
             fleet_memory: FleetMemory::default(),
             founding,
-        })?;
+        };
+        let start = move || startup::start(parts).map(|node| Unclaimed(Some(node)));
+        let node = env.blocking.run(start).await?.claim();
         Ok(if is_fleet { rejoin::supervise(&node, stores) } else { node })
+    }
+
+    /// Reads the credentials, and opens the store. That can take long, because it replays the write-ahead log.
+    fn open_files(&mut self, stores: &mut Stores) -> Result<(Arc<Security>, Arc<dyn Storage>), StartError> {
+        self.options.read_origin_headers()?;
+        let security = Arc::new(Security::new(self.options.load_security(&self.config)?));
+
+        if self.data_dir.is_some() && self.config.node.machine_boot.is_empty() {
+            // Without this file, a reboot cannot be distinguished from a process restart.
+            let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+            self.config.node.machine_boot = boot.trim().to_owned();
+        }
+        if let Some(data_dir) = &self.data_dir {
+            self.options.membership_file.get_or_insert_with(|| data_dir.join(MEMBERSHIP_FILE));
+        }
+
+        let storage = match (self.storage.take(), &self.data_dir) {
+            (Some(storage), _) => storage,
+            (None, Some(path)) => {
+                #[cfg(feature = "rocksdb")]
+                crate::node::restore::ensure_no_partial_restore(path)?;
+                let node = &self.config.node;
+                let snapshots = self.snapshots_dir.take();
+                open_storage(path, node.block_cache, &self.options.resources, node.disk_reserve, snapshots)?
+            }
+            (None, None) => stores.replace_in_memory(),
+        };
+        if storage.has_memory_limit() {
+            // The store has the record cache's share of the budget.
+            self.config.node.record_cache = 0;
+        }
+        Ok((security, stores.wrap(storage)))
+    }
+}
+
+/// A node that stops again if the call that starts it is cancelled. Nobody else could stop it.
+struct Unclaimed(Option<Node>);
+
+impl Unclaimed {
+    fn claim(mut self) -> Node {
+        self.0.take().expect("only this method and `drop` take the node")
+    }
+}
+
+impl Drop for Unclaimed {
+    fn drop(&mut self) {
+        if let (Some(node), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
+            runtime.spawn(async move { drop(node.shutdown().await) });
+        }
     }
 }
 

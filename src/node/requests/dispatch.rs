@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryFutureExt as _;
+use tokio::task::coop::cooperative;
 
 use super::atomic::AtomicRequests;
 use super::cache::CacheRequests;
@@ -67,14 +68,15 @@ impl Requests {
     ) -> BoxFuture<'_, Result<T, Error>> {
         let cache = self.node.cache.bucket(&id.bucket);
         if let Some(hit) = cache.as_ref().and_then(|cache| self.quick_hit(cache, &id, &options)) {
-            return Box::pin(ready(Ok(from_cache(hit))));
+            // A loop of hits must let the invalidations on its thread run.
+            return Box::pin(cooperative(ready(Ok(from_cache(hit)))));
         }
 
         let metric = cache.is_none().then_some(Metric::Read(options.r));
         observe(&self.node, describe::read(&id, &options), metric, options.explain, move |trace| {
             let options = ReadOptions { trace, ..options };
             match cache {
-                Some(cache) => Box::pin(self.caches.read(cache, id, options, on_miss).map_ok(from_cache)),
+                Some(cache) => Box::pin(cooperative(self.caches.read(cache, id, options, on_miss).map_ok(from_cache))),
                 None => Box::pin(self.read_store(id, options, on_miss)),
             }
         })

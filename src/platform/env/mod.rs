@@ -170,7 +170,7 @@ impl Tasks {
         let parent_stopping = is_child.then(|| Arc::clone(&self.parent_stopping));
         let is_stopping =
             move || [&stopping].into_iter().chain(&parent_stopping).any(|flag| flag.load(Ordering::Acquire));
-        let future = future.instrument(self.span.clone());
+        let future = compute::own_task(future.instrument(self.span.clone()));
         let task = async move {
             let mut stop = pin!(stop.cancelled_owned());
             let mut future = pin!(future);
@@ -235,6 +235,23 @@ pub enum Blocking {
     Threads,
     /// Inline in a task, with latency modelled as a sleep, for simulated disks.
     Inline,
+}
+
+impl Blocking {
+    /// Runs work that waits for a disk, without stalling the caller's thread. It completes even if the future is dropped.
+    pub(crate) async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        if self == Self::Inline {
+            return work();
+        }
+
+        let span = Span::current();
+        match tokio::task::spawn_blocking(move || span.in_scope(work)).await.map_err(|error| error.try_into_panic()) {
+            Ok(result) => result,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime is shutting down, and drops this task too.
+            Err(Err(_)) => std::future::pending().await,
+        }
+    }
 }
 
 /// A callback that decides whether the named buggify point fires.

@@ -19,6 +19,7 @@ use super::connections::{CloseSignal, Connection, Connections};
 use super::response_budget::ResponseBudget;
 use super::write_timeout::WriteTimeout;
 use crate::platform::env::Env;
+use crate::platform::env::compute::own_task;
 use crate::platform::metrics::Metrics;
 use crate::platform::request::RequestContext;
 use crate::protocol::types::Setting;
@@ -133,7 +134,7 @@ pub(crate) async fn accept_loop(
         let metrics = Arc::clone(&metrics);
         tracker.spawn(async move {
             // Access control adds the client to the context.
-            RequestContext::default().scope(served).await;
+            own_task(RequestContext::default().scope(served)).await;
             metrics.http.connections.dec();
         });
     }
