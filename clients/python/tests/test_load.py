@@ -93,6 +93,17 @@ def test_values_and_absence_are_cached(client, key):
     assert [bucket.get_or_load(f"{key}/none", loader) for loader in (lambda: None, never)] == [None, None]
 
 
+def test_a_backed_cache_loads_what_its_store_lacks(client, key):
+    store, cache = client.bucket("loader-store", JSON), client.bucket("loader-front", JSON)
+    store.ensure(ttl=3600)
+    cache.ensure(role="cache", backing="loader-store")
+    # The layout change of a new cache drops its first entries.
+    until(lambda: cache.get_or_load(key, lambda: 1) == 1 and cache.get(key).exists)
+    assert not store.get(key).exists
+    store.put(key, 2)
+    until(lambda: cache.get_or_load(key, lambda: 1) == 2)
+
+
 @pytest.mark.parametrize(("loader", "error"), [(fail, OSError), (sys.exit, SystemExit)])
 def test_a_failed_load_releases_the_lease(watched, key, loader, error):
     bucket, _, actions = watched

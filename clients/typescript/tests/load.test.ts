@@ -155,3 +155,15 @@ test('a loaded value reaches the near cache', async (t) => {
   const { hits } = near.nearCacheStats();
   await until(async () => (await bucket.getOrLoad(key, never)) === 1 && near.nearCacheStats().hits > hits);
 });
+
+test('a backed cache loads what its store lacks', async () => {
+  const [store, cache] = [client.bucket('loader-store', json()), client.bucket('loader-front', json())];
+  const key = randomUUID();
+  await store.ensure({ ttlMs: 3_600_000 });
+  await cache.ensure({ role: 'cache', backing: 'loader-store' });
+  // The layout change of a new cache drops its first entries.
+  await until(async () => (await cache.getOrLoad(key, () => 1)) === 1 && (await cache.get(key)).exists);
+  assert.equal((await store.get(key)).exists, false);
+  await store.put(key, 2);
+  await until(async () => (await cache.getOrLoad(key, () => 1)) === 2);
+});

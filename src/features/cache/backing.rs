@@ -184,7 +184,12 @@ fn to_record(target: &Target, answer: ReadAnswer, now: Wall) -> CacheRecord {
             Some(etag) if record.value.is_some() => etag.digest.0.to_vec(),
             _ => Vec::new(),
         },
-        backing: Some(Box::new(BackingVersion { context: context.0, floor: floor.0, has_siblings, awaited: None })),
+        backing: Some(Box::new(BackingVersion {
+            context: context.0,
+            floor: floor.0,
+            has_siblings,
+            ..BackingVersion::default()
+        })),
         ..record
     }
 }

@@ -31,7 +31,9 @@ impl Cache {
         deadline: Mono,
     ) -> Result<Found, Error> {
         if target.bucket.backing().is_some() {
-            return Box::pin(self.lookup_backed(target, deadline)).await;
+            let found = Box::pin(self.lookup_backed(target, deadline)).await?;
+            let Some(lease) = lease else { return Ok(found) };
+            return Box::pin(self.lease_here(target, lease, found, deadline)).await;
         }
         self.lookup_or_load(target, lease, lacking, deadline).await
     }
@@ -129,6 +131,8 @@ impl Cache {
         }
         let now = self.env.clock.now();
         match self.table.get(&target.bucket, target.key.as_bytes(), now) {
+            // The store's "not found" is no answer for a caller that waits for another's loader.
+            Some(entry) if result.is_ok() && entry.record.absence_in_store().is_some() => result,
             Some(entry) if entry.is_usable_on_error(now) => Ok(Found::new(LookupOutcome::Stale, entry)),
             _ => result,
         }
@@ -238,6 +242,10 @@ impl Cache {
             return self.table.renew(target, message.lease, now);
         }
         let record = message.record.map(|record| self.with_jitter(target, record));
+        if target.bucket.backing().is_some() {
+            return Box::pin(self.end_lease_here(target, message.lease, record)).await;
+        }
+
         let has_failed = record.is_none();
         if let Some(finished) = self.table.finish(target, message.lease, record, None) {
             self.metrics.cache.load_failures.inc_by(has_failed.into());

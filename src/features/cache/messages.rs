@@ -161,6 +161,9 @@ pub(crate) struct BackingVersion {
     pub(crate) has_siblings: bool,
     #[prost(message, optional, tag = "4")]
     pub(crate) awaited: Option<AwaitedWrites>,
+    /// Whether the backing bucket has no value, and the record is the result of a caller's loader.
+    #[prost(bool, tag = "5")]
+    pub(crate) is_from_loader: bool,
 }
 
 /// Writes to the backing bucket that invalidated a key, and that its record may not include.

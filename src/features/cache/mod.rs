@@ -9,6 +9,7 @@
 
 mod announce;
 mod atomic;
+mod backed_lease;
 mod backing;
 mod catalog;
 mod contact;

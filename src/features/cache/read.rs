@@ -22,11 +22,16 @@ use crate::platform::request::CallerTrace;
 use crate::protocol::types::{Bucket, Key, Mono, PartitionId, StoreId};
 
 impl Cache {
+    /// Returns the key's entry if this node may serve it without asking anyone.
+    #[inline]
+    pub(super) fn fresh_entry(&self, bucket: &CacheBucket, key: &[u8], now: Mono) -> Option<Arc<Entry>> {
+        self.table.get(bucket, key, now).filter(|entry| entry.is_fresh(now))
+    }
+
     /// Returns the bytes of a fresh local value, if its content type is `accepted`.
     pub(crate) fn local_value(&self, bucket: &Bucket, key: &[u8], accepted: fn(Option<&str>) -> bool) -> Option<Bytes> {
-        let now = self.env.clock.now();
-        let entry = self.table.get(self.catalog().buckets.get(bucket)?, key, now)?;
-        if !entry.is_fresh(now) || !accepted(entry.record.content_type.as_deref()) {
+        let entry = self.fresh_entry(self.catalog().buckets.get(bucket)?, key, self.env.clock.now())?;
+        if !accepted(entry.record.content_type.as_deref()) {
             return None;
         }
 
@@ -38,8 +43,8 @@ impl Cache {
     /// Answers a read from a fresh local entry.
     pub(crate) fn read_local(&self, bucket: &CacheBucket, key: &Key, floor: Option<&FloorToken>) -> Option<CacheRead> {
         let now = self.env.clock.now();
-        let entry = self.table.get(bucket, key.as_bytes(), now)?;
-        if !entry.is_fresh(now) || self.must_bypass(bucket, key, &entry, floor) {
+        let entry = self.fresh_entry(bucket, key.as_bytes(), now)?;
+        if self.must_bypass(bucket, key, &entry, floor) {
             return None;
         }
         Some(self.respond(bucket, entry.partition, CacheOutcome::Hit, Some(&entry), now))
@@ -95,7 +100,7 @@ impl Cache {
     }
 
     /// Looks up a key at its first owner that can serve it, or else here. Also returns the node that answered.
-    async fn lookup(
+    pub(super) async fn lookup(
         self: &Arc<Self>,
         target: &Target,
         lease: Option<u64>,
@@ -106,8 +111,7 @@ impl Cache {
         if target.bucket.backing().is_none() && self.table.peek(target).is_some() {
             // This node may be the only owner that kept a put.
             Box::pin(self.revalidate(target, None, deadline, REVALIDATION_WAIT)).await;
-            let entry = self.table.get(&target.bucket, target.key.as_bytes(), self.env.clock.now());
-            if let Some(entry) = entry.filter(|entry| entry.is_fresh(self.env.clock.now())) {
+            if let Some(entry) = self.fresh_entry(&target.bucket, target.key.as_bytes(), self.env.clock.now()) {
                 return (self.me, Ok(Found::new(LookupOutcome::Hit, entry)));
             }
         }
@@ -246,6 +250,18 @@ impl Cache {
         now: Mono,
     ) -> CacheRead {
         self.count(outcome);
+        self.answer(bucket, partition, outcome, entry, now)
+    }
+
+    /// Builds a response without counting it.
+    pub(super) fn answer(
+        &self,
+        bucket: &CacheBucket,
+        partition: PartitionId,
+        outcome: CacheOutcome,
+        entry: Option<&Entry>,
+        now: Mono,
+    ) -> CacheRead {
         let nothing = CacheRecord::default();
         let (record, age_ms) = entry.map_or((&nothing, 0), |entry| (&entry.record, entry.age_ms(now)));
         let expires_at =

@@ -1,6 +1,8 @@
 //! This node's entries and running loads. Every change to a key happens under one lock, which orders fills and
 //! invalidations. Hits do not take that lock.
 
+mod leases;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};
 
@@ -19,6 +21,8 @@ use crate::platform::env::{Env, bugs};
 use crate::platform::metrics::Metrics;
 use crate::protocol::types::Mono;
 use crate::protocol::types::sync::Mutex;
+use leases::BackedLease;
+pub(super) use leases::LeaseStep;
 
 const STRIPES: usize = 256;
 /// Maximum number of keys loading at once on a node.
@@ -79,6 +83,8 @@ struct Stripe {
     invalidations: u64,
     /// Oldest first. A key has several if callers have stopped waiting for a slow loader.
     grants: BTreeMap<OwnedKey, Vec<Grant>>,
+    /// Likewise, for callers' loaders in a bucket with a backing bucket.
+    leases: BTreeMap<OwnedKey, Vec<BackedLease>>,
 }
 
 /// The effect of a load that was not revoked.
@@ -224,10 +230,7 @@ impl Table {
         if let Some(grant) = running {
             return Ok(Step::Wait(grant.load.result.subscribe(), grant.expires.min(grant.exclusive_until)));
         }
-        let permit = Arc::clone(&self.permits)
-            .try_acquire_owned()
-            .map_err(|_| Error::overloaded(format!("this node is already loading {MAX_LOADS} keys; retry later")))?;
-        let load = Arc::new(Load { id, result: watch::Sender::new(None), _permit: permit });
+        let load = Arc::new(self.new_load(id)?);
         // A node does not renew its own loads, which have a time limit.
         let is_own = target.bucket.source != Source::Callers;
         let expires = now + if is_own { LEASE_TIME + target.bucket.load_timeout() } else { LEASE_TIME };
@@ -247,11 +250,22 @@ impl Table {
         Ok(Step::Load(load, entry))
     }
 
+    fn new_load(&self, id: u64) -> Result<Load, Error> {
+        let permit = Arc::clone(&self.permits)
+            .try_acquire_owned()
+            .map_err(|_| Error::overloaded(format!("this node is already loading {MAX_LOADS} keys; retry later")))?;
+        Ok(Load { id, result: watch::Sender::new(None), _permit: permit })
+    }
+
     pub(super) fn renew(&self, target: &Target, id: u64, now: Mono) {
         let mut stripe = self.lock(target);
         let mut grants = stripe.grants.get_mut(&owned_key(target)).into_iter().flatten();
         if let Some(grant) = grants.find(|grant| grant.load.id == id) {
             grant.expires = now + LEASE_TIME;
+        }
+        let mut leases = stripe.leases.get_mut(&owned_key(target)).into_iter().flatten();
+        if let Some(lease) = leases.find(|lease| lease.load.id == id) {
+            lease.expires = now + LEASE_TIME;
         }
     }
 
@@ -286,6 +300,7 @@ impl Table {
             }
             return Some(Finished::default());
         };
+        let loaded = self.unless_filled(target, loaded, now);
         let CacheRecord { written, requests, .. } =
             previous.as_ref().map(|entry| entry.record.to_marker()).unwrap_or_default();
         // Like an atomic operation, the load can outrank a write that is still on its way (I-CACHE-ORDER).
@@ -393,6 +408,7 @@ impl Table {
         let Some(marker) = next(self.peek(target).as_deref()) else { return };
         stripe.invalidations += 1;
         stripe.grants.remove(&owned_key(target));
+        stripe.leases.remove(&owned_key(target));
         self.set(target, &Entry::new(marker, target.partition, self.suspicion.contacts.tick(), now), now);
     }
 
@@ -416,9 +432,14 @@ impl Table {
     pub(super) fn drop_lapsed_leases(&self, now: Mono) {
         if self.running_loads() > 0 {
             for stripe in &self.stripes {
-                stripe.lock().grants.retain(|_, grants| {
+                let mut stripe = stripe.lock();
+                stripe.grants.retain(|_, grants| {
                     grants.retain(|grant| now < grant.expires);
                     !grants.is_empty()
+                });
+                stripe.leases.retain(|_, leases| {
+                    leases.retain(|lease| now < lease.expires);
+                    !leases.is_empty()
                 });
             }
         }

@@ -20,7 +20,22 @@ impl CacheKv for Node {
     }
 
     fn read_or(&self, id: ObjectId, options: ReadOptions, on_miss: OnMiss) -> BoxFuture<'_, Result<CacheRead, Error>> {
-        self.with_services(move |services| services.requests.dispatch_read(id, options, on_miss, |read| read))
+        self.with_services(move |services| {
+            let cache = &services.state.cache;
+            let leased_from = if on_miss == OnMiss::Lease { cache.bucket(&id.bucket) } else { None };
+            let Some(bucket) = leased_from.filter(|bucket| bucket.backing().is_some()) else {
+                return services.requests.dispatch_read(id, options, on_miss, |read| read);
+            };
+
+            // The caller's loader runs only if the backing bucket has no value.
+            Box::pin(async move {
+                let read = services.requests.dispatch_read(id.clone(), options.clone(), on_miss, |read| read).await?;
+                if !read.answer.siblings.is_empty() {
+                    return Ok(read);
+                }
+                cache.lease_missing_key(&bucket, &id.key, &options, read).await
+            })
+        })
     }
 
     fn update_lease(&self, id: ObjectId, lease: Lease, update: LeaseUpdate) -> BoxFuture<'static, Result<(), Error>> {

@@ -164,7 +164,6 @@ async fn value_or_key_that_cannot_be_cached_is_loaded_at_most_twice_for_concurre
     let (bucket, problems) = Problems::of(&node.open_bucket("c").unwrap().timeout(TIMEOUT));
     assert!(count_loads(&bucket, "k", &large).await <= 2);
     assert_eq!(problems.take(), [NotStored]);
-    assert!(super::loader::load(&node, "plain function", found(large.into())).await.is_ok());
 
     // JSON has no such object keys.
     let unencodable = BTreeMap::from([((1, 2), 3)]);

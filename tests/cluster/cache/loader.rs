@@ -5,21 +5,27 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::kv::cache::{CacheKv, CacheOutcome, LoadError, OnMiss, get_or_load};
-use quorate::{Kv, Node, Value};
+use quorate::kv::cache::{CacheKv, CacheOutcome, OnMiss};
+use quorate::{BucketHandle, Bytes, HandleError, Kv, Node};
 use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use super::{configure, eventually, id, put, read, reading, text, two_regions, writing};
+use super::{TIMEOUT, configure, eventually, id, put, read, reading, two_regions, writing};
 use crate::support::cpu;
-use crate::support::embedded::{cluster, stop};
+use crate::support::embedded::{cluster, stop, wait_for_one_layout};
 
-type Loaded = Result<Option<Value>, &'static str>;
-type Returned = Result<String, LoadError<&'static str>>;
+type Loaded = Result<Option<Bytes>, &'static str>;
+type Returned = Result<String, HandleError>;
 
-pub(super) async fn load(kv: &dyn Kv, key: &str, loader: impl Future<Output = Loaded>) -> Returned {
-    Ok(get_or_load(kv, id("c", key), reading(), writing(), loader).await?.map_or("-".into(), text))
+/// Loads through a handle of its own, so that callers share nothing but the cluster.
+pub(super) async fn load(
+    kv: &(impl Kv + Clone + 'static),
+    key: &str,
+    loader: impl Future<Output = Loaded>,
+) -> Returned {
+    let value = BucketHandle::new(kv.clone(), "c")?.timeout(TIMEOUT).get_or_load(key, loader).await?;
+    Ok(value.map_or("-".into(), |bytes| String::from_utf8(bytes.into()).unwrap()))
 }
 
 pub(super) async fn found(value: &'static str) -> Loaded {
@@ -140,7 +146,7 @@ async fn slow_load_into_a_store_keeps_a_write_or_delete_made_meanwhile() {
     let _cpu = cpu::shared().await;
     let nodes = cluster(1).await;
     configure(&nodes[0], "c", json!({"mode": "lww"})).await.unwrap();
-    let bucket = nodes[0].open_bucket("c").unwrap().timeout(super::TIMEOUT);
+    let bucket = nodes[0].open_bucket("c").unwrap().timeout(TIMEOUT);
     for (key, expected) in [("written", Some("new")), ("deleted", None)] {
         let overtaken = async {
             bucket.put(key, "new").await.unwrap();
@@ -151,6 +157,72 @@ async fn slow_load_into_a_store_keeps_a_write_or_delete_made_meanwhile() {
         };
         load(&nodes[0], key, overtaken).await.unwrap();
         assert_eq!(bucket.get(key).await.unwrap(), expected.map(Into::into));
+    }
+    stop(nodes).await;
+}
+
+/// Starts three nodes with the cache `c` over the store `s`.
+async fn backed_cluster(negative_ttl: &str) -> Vec<Node> {
+    let nodes = cluster(3).await;
+    configure(&nodes[0], "s", json!({"ttl": "24h"})).await.unwrap();
+    configure(&nodes[0], "c", json!({"role": "cache", "backing": "s", "negative_ttl": negative_ttl})).await.unwrap();
+    wait_for_one_layout(&nodes).await;
+    nodes
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backed_cache_loads_what_its_store_lacks_until_a_write() {
+    let _cpu = cpu::shared().await;
+    let nodes = backed_cluster("1h").await;
+    put(&nodes[0], &id("s", "stored"), "stored").await;
+    assert_eq!(load(&nodes[1], "stored", found("unused")).await.unwrap(), "stored");
+
+    for (key, node) in ["a", "b", "c"].into_iter().zip(&nodes) {
+        // Every owner has a copy of the store's "not found", which the fill must replace.
+        for reader in &nodes {
+            assert_eq!(read(reader, &id("c", key)).await.1, "-");
+        }
+        // A stall makes entries suspect, and a suspect fill is dropped.
+        let is_cached = async || {
+            assert_eq!(load(node, key, found("loaded")).await.unwrap(), "loaded");
+            join_all(nodes.iter().map(async |reader| read(reader, &id("c", key)).await.1)).await == ["loaded"; 3]
+        };
+        eventually("the loaded value is cached", is_cached).await;
+        assert!(node.get(id("s", key), reading()).await.unwrap().siblings.is_empty());
+    }
+
+    put(&nodes[0], &id("s", "a"), "direct").await;
+    put(&nodes[0], &id("c", "b"), "through").await;
+    nodes[0].delete(id("c", "c"), writing()).await.unwrap();
+    for node in &nodes {
+        for (key, expected) in [("a", "direct"), ("b", "through"), ("c", "again")] {
+            assert_eq!(load(node, key, found("again")).await.unwrap(), expected);
+        }
+    }
+    stop(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn load_that_began_before_a_write_to_the_store_does_not_fill() {
+    let _cpu = cpu::shared().await;
+    let nodes = backed_cluster("1h").await;
+    for (index, node) in nodes.iter().enumerate() {
+        for expected in ["new", "-"] {
+            let key = format!("{index}{expected}");
+            let (finish, task) = start_loader(node, &key).await;
+            put(&nodes[0], &id("s", &key), "new").await;
+            if expected == "-" {
+                nodes[0].delete(id("c", &key), writing()).await.unwrap();
+            }
+            // A plain read does not wait for the loader.
+            assert_eq!(read(node, &id("c", &key)).await.1, expected);
+
+            finish.send(found("old").await).unwrap();
+            assert_eq!(task.await.unwrap().unwrap(), "old");
+            for reader in &nodes {
+                assert_eq!(read(reader, &id("c", &key)).await.1, expected);
+            }
+        }
     }
     stop(nodes).await;
 }
