@@ -31,6 +31,8 @@ const ABSENT_AT: &str = "absent-";
 const UNCONFIRMED: &str = "unconfirmed";
 /// The session floor of every response. A read that carries it is linearizable at any level.
 const FLOOR: &str = "linearizable";
+/// The session floor with which any `Kv` can ask for the context of a load.
+const LOAD_FLOOR: &str = "load";
 
 /// A node's atomic operation, on which conditions, increments and client protocols are built.
 #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis listener calls it"))]
@@ -159,6 +161,22 @@ impl FloorToken {
     /// Returns whether the token is from a linearizable bucket, where it demands the latest state.
     pub(crate) fn demands_latest(&self) -> bool {
         self.0 == FLOOR
+    }
+
+    /// Returns the token that makes a read of a linearizable bucket [the read before a load](Applied::into_load_answer).
+    pub(crate) fn before_load() -> Self {
+        Self(LOAD_FLOOR.to_owned())
+    }
+
+    pub(crate) fn is_before_load(&self) -> bool {
+        self.0.split(',').any(|part| part == LOAD_FLOOR)
+    }
+}
+
+impl ContextToken {
+    /// Returns whether the context is that of [a load](Applied::into_load_answer) into a linearizable bucket.
+    pub(crate) fn is_for_load(&self) -> bool {
+        self.0.starts_with(ABSENT_AT)
     }
 }
 
@@ -321,10 +339,10 @@ impl Applied {
     }
 
     /// Builds the response to the read before a load. Its context fails even if the key gets a value and loses it again,
-    /// because the loaded value may be older than that delete.
+    /// because the loaded value may be older than that delete. GC can erase the delete, but raises `gc_epoch` first.
     pub(crate) fn into_load_answer(self, counted: Counted, explain: Option<Explain>) -> ReadAnswer {
-        let context =
-            if self.exists { context_of(&self) } else { ContextToken(format!("{ABSENT_AT}{}", self.version)) };
+        let absent_at = self.version.or_epoch(self.gc_epoch);
+        let context = if self.exists { context_of(&self) } else { ContextToken(format!("{ABSENT_AT}{absent_at}")) };
         ReadAnswer { context, ..self.into_read_answer(counted, explain) }
     }
 

@@ -109,6 +109,11 @@ impl BucketDefaults {
         self.accepts_overwrite && write.can_overwrite()
     }
 
+    /// Returns whether the bucket is a cache with an origin or backing bucket.
+    pub(crate) const fn has_source(&self) -> bool {
+        !self.load_timeout.is_zero()
+    }
+
     /// Adds a cache's `negative_ttl`, which its `ttl` limits.
     pub(crate) fn with_negative_ttl(self, cache: Option<&CacheView>, ttl: Option<Duration>) -> Self {
         let negative_ttl = cache.and_then(|cache| parse::duration(&cache.negative_ttl).ok()).unwrap_or_default();

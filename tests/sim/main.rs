@@ -49,6 +49,7 @@ mod layouts;
 mod linearizable;
 mod link_faults;
 mod lists;
+mod loaders;
 mod lww_expiry;
 mod maintenance;
 mod mergeable;

@@ -67,7 +67,7 @@ pub(crate) struct Idempotency {
 pub(crate) struct Operation {
     pub(crate) action: Action,
     pub(crate) condition: Option<Condition>,
-    /// Whether a [`Condition::Version`] names a version at which the key has no value.
+    /// Whether a [`Condition::Version`] names a version at which the key has no value; see [`Version::or_epoch`].
     pub(crate) expects_absence: bool,
     pub(crate) idempotency: Option<Idempotency>,
     /// Takes the place of an idempotency key in an [`Action::Redis`].
@@ -126,6 +126,11 @@ impl Operation {
             max_value: u64::MAX,
             default_ttl: None,
         }
+    }
+
+    /// Creates a read that also returns the partition's GC epoch, and does not wait for a lock.
+    pub(crate) fn peek() -> Self {
+        Self::new(Step::Peek { known: None }.into())
     }
 
     /// Returns whether the operation never changes the key.

@@ -231,7 +231,8 @@ impl Register {
         let before = self.version;
         let current = self.entry.as_ref();
         let next = self.next_version(moment);
-        let output = operation.apply_with_lock(current, [self.version, next], &mut self.lock, moment.now, pages);
+        let version = if operation.expects_absence { self.version.or_epoch(moment.gc_epoch) } else { self.version };
+        let output = operation.apply_with_lock(current, [version, next], &mut self.lock, moment.now, pages);
         let output = output.map(|(change, output)| {
             self.change(change, next, moment.now);
             output

@@ -69,7 +69,7 @@ impl From<ReadAnswer> for CacheRead {
     }
 }
 
-/// The action that a read takes on a miss in a cache bucket without an origin or backing bucket.
+/// The action that a read takes on a miss in a cache bucket without an origin. A backing bucket is read first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum OnMiss {

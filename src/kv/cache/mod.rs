@@ -1,13 +1,11 @@
-//! The API of cache buckets beyond get, put and delete: cache status, load leases and [`get_or_load`].
+//! The API of cache buckets beyond get, put and delete: cache status and load leases.
 //!
-//! `kv::handle::load` runs one call, and `features::cache::load` grants its lease.
+//! `kv::handle::load` runs one call of `get_or_load`, and `features::cache::load` grants its lease.
 
 mod api;
-mod loader;
 mod problem;
 
 pub use api::{CacheKv, CacheOutcome, CacheRead, Lease, LeaseUpdate, OnMiss};
 pub(crate) use api::{CacheStatus, LEASE_TIME, MAX_LOAD_TIME, NO_HISTORY, not_a_cache_error};
-pub(crate) use loader::{DEFAULT_MAX_WAIT, Found, Lookup, Miss, is_outage, still_loading_error};
-pub use loader::{LoadError, get_or_load};
+pub(crate) use problem::is_outage;
 pub use problem::{CacheProblem, CacheProblemKind};

@@ -5,12 +5,29 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use tracing::warn;
 
-use crate::kv::BoxError;
+use crate::kv::{BoxError, Error, ErrorCode};
 use crate::platform::env::{Clock, SystemClock};
 use crate::protocol::types::Bucket;
 
 /// Shortest time between two warnings of one kind.
 const LOG_INTERVAL_MS: u64 = 10_000;
+
+/// Returns whether a request failed because the cluster is unavailable, and not because it was invalid or denied.
+pub(crate) const fn is_outage(error: &Error) -> bool {
+    matches!(
+        error.code,
+        ErrorCode::Unreachable
+            | ErrorCode::NotServing
+            | ErrorCode::Overloaded
+            | ErrorCode::QuorumUnavailable
+            | ErrorCode::ReplicasFailed
+            | ErrorCode::ReadTimeout
+            | ErrorCode::WriteTimeout
+            | ErrorCode::SessionUnmet
+            // Includes a 502 or 503 from a load balancer in front of the nodes.
+            | ErrorCode::Internal
+    )
+}
 
 /// The kind of a [`CacheProblem`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -39,6 +39,11 @@ impl BucketHandle {
         self.put_if(key, Condition::Absent, value.into()).await
     }
 
+    /// Replaces the key's value and returns the new version, or fails with [`HandleError::ConditionFailed`] if it has none.
+    pub async fn put_if_exists(&self, key: &str, value: impl Into<Value>) -> Result<Version, HandleError> {
+        self.put_if(key, Condition::Exists, value.into()).await
+    }
+
     /// Replaces the value that has version `expected` and returns the new version, or fails with
     /// [`HandleError::ConditionFailed`].
     ///
@@ -69,6 +74,11 @@ impl<T: Serialize + DeserializeOwned> BucketHandle<Json<T>> {
     /// value.
     pub async fn put_if_absent(&self, key: &str, value: &T) -> Result<Version, HandleError> {
         self.put_if(key, Condition::Absent, Json::<T>::encode(value).map_err(HandleError::Encode)?).await
+    }
+
+    /// Replaces the key's value and returns the new version, or fails with [`HandleError::ConditionFailed`] if it has none.
+    pub async fn put_if_exists(&self, key: &str, value: &T) -> Result<Version, HandleError> {
+        self.put_if(key, Condition::Exists, Json::<T>::encode(value).map_err(HandleError::Encode)?).await
     }
 
     /// Replaces the value that has version `expected` and returns the new version, or fails with
@@ -108,6 +118,7 @@ impl<C: Codec> BucketHandle<C> {
         key: &str,
         mut change: impl FnMut(Option<C::Item>) -> Option<C::Item>,
     ) -> Result<Option<C::Item>, HandleError> {
+        self.reject_idempotency_key("update_atomically")?;
         let mut conflicts = 0;
         loop {
             let read = self.read_versioned(key).await?;

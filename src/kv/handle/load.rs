@@ -1,49 +1,87 @@
-//! One call of `get_or_load`. It fails only if a loader does, and reports every other failure.
+//! `get_or_load`. It fails only if a loader does, and reports every other failure.
+//!
+//! A call that has no local hit looks the key up, which ends in a value, a miss to fill, or a load without the cache.
+//! `miss` has the requests, and `shared_loads` lets concurrent calls use each other's results.
 //!
 //! No item is held across an await, so that the future is `Send` whatever the item's type.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use bytes::Bytes;
 
-use super::shared_loads::{Caller, Joined, Recency, RunningLoad, SharedResult};
-use super::{BoxError, BucketHandle, Codec, restore, suspension, uncached};
+use super::miss::{Found, Lookup, Miss};
+use super::shared_loads::{Caller, Joined, LoaderError, Recency, RunningLoad, SharedResult};
+use super::{BoxError, BucketHandle, Codec, HandleError, restore, suspension, uncached};
 use crate::kv::cache::CacheProblemKind::{NotStored, ReadFailed, SettingsLost, SlowLoad, Undecodable};
-use crate::kv::cache::{
-    CacheOutcome, CacheRead, DEFAULT_MAX_WAIT, Found, Lookup, Miss, is_outage, not_a_cache_error, still_loading_error,
-};
+use crate::kv::cache::{CacheOutcome, CacheProblemKind, CacheRead, MAX_LOAD_TIME, is_outage, not_a_cache_error};
 use crate::kv::near_cache::NotFound;
-use crate::kv::{BucketDefaults, Condition, Error, ErrorCode, Lifetime, Value, WriteOptions, WriteRequest};
+use crate::kv::{Condition, Error, ErrorCode, Lifetime, Value, WriteOptions, WriteRequest};
 use crate::platform::env::Env;
 use crate::protocol::types::{Key, ObjectId};
 
-/// The result of a loader.
-type Loaded<T> = Result<Option<T>, BoxError>;
+/// Default limit on the wait for other callers' loaders. It outlasts one hung loader.
+const MAX_WAIT: Duration = MAX_LOAD_TIME.saturating_mul(2);
 
-/// The step that follows the reads.
+/// The result of a loader.
+type Loaded<T, E> = Result<Option<T>, E>;
+
+impl<C: Codec> BucketHandle<C> {
+    /// Returns the key's value, or on a miss awaits `loader` and stores its result. `Ok(None)` means that the source
+    /// has no such key.
+    ///
+    /// On a cache bucket, one caller per region runs its loader while the others wait. With a backing bucket, it runs only
+    /// if that has no value, and its result is not written there. On a store bucket or a mock, every caller that misses
+    /// runs its own.
+    ///
+    /// The only error is [`HandleError::Loader`]. If a loader fails, the callers that wait on this handle or its clones
+    /// get its message. Whatever goes wrong in the cache, the call returns the result of a loader, and
+    /// [reports the problem](Self::on_cache_problem). Concurrent calls on this handle and its clones then share a load.
+    pub async fn get_or_load<E: Into<BoxError>>(
+        &self,
+        key: &str,
+        loader: impl Future<Output = Result<Option<C::Item>, E>>,
+    ) -> Result<Option<C::Item>, HandleError> {
+        if let Some(item) = self.local_hit(key).await.and_then(|bytes| C::decode(bytes).ok()) {
+            return Ok(Some(item));
+        }
+        let loader = async { loader.await.map_err(Into::<BoxError>::into) };
+        Box::pin(Call::run(self, key, loader)).await.map_err(HandleError::Loader)
+    }
+
+    /// Like [`get_or_load`](Self::get_or_load), but fails with the loader's own error, which the waiting callers share.
+    ///
+    /// ```
+    /// use std::io::{Error, ErrorKind};
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), quorate::HandleError> {
+    /// let prices = quorate::BucketHandle::new(quorate::MockKv::default(), "prices")?;
+    /// let result = prices.try_get_or_load("tea", async { Err(Error::from(ErrorKind::TimedOut)) }).await;
+    /// assert_eq!(result.unwrap_err().kind(), ErrorKind::TimedOut);
+    /// # Ok(()) }
+    /// ```
+    pub async fn try_get_or_load<E: Send + Sync + 'static>(
+        &self,
+        key: &str,
+        loader: impl Future<Output = Result<Option<C::Item>, E>>,
+    ) -> Result<Option<C::Item>, Arc<E>> {
+        if let Some(item) = self.local_hit(key).await.and_then(|bytes| C::decode(bytes).ok()) {
+            return Ok(Some(item));
+        }
+        Box::pin(Call::run(self, key, async { loader.await.map_err(Arc::new) })).await
+    }
+}
+
+/// The step that follows the lookup.
 enum Next<'a, T> {
     Return(Option<T>),
     /// Load the key and store the result.
-    Fill(ObjectId, Box<Miss<'a>>),
+    Fill(Box<Miss<'a>>),
     /// Load the key without the cache.
     Bypass(Recency),
 }
 
-pub(super) async fn get_or_load<C: Codec>(
-    handle: &BucketHandle<C>,
-    key: &str,
-    loader: impl Future<Output = Loaded<C::Item>>,
-) -> Loaded<C::Item> {
-    let call = Call { handle, key, env: handle.env(), caller: handle.cache_state.loads.enter(key) };
-    let lease = match call.look_up().await {
-        Next::Return(item) => return Ok(item),
-        Next::Fill(id, miss) => Ok((id, miss)),
-        Next::Bypass(recency) => Err(recency),
-    };
-    match lease {
-        Ok((id, miss)) => call.load_and_fill(id, miss, loader).await,
-        Err(recency) => call.load_without_cache(recency, loader).await,
-    }
-}
-
+/// One call that has no local hit.
 struct Call<'a, C> {
     handle: &'a BucketHandle<C>,
     key: &'a str,
@@ -52,40 +90,62 @@ struct Call<'a, C> {
 }
 
 impl<'a, C: Codec> Call<'a, C> {
+    async fn run<E: LoaderError>(
+        handle: &'a BucketHandle<C>,
+        key: &'a str,
+        loader: impl Future<Output = Loaded<C::Item, E>>,
+    ) -> Loaded<C::Item, E> {
+        let call = Self { handle, key, env: handle.env(), caller: handle.cache_state.loads.enter(key) };
+
+        // Two matches, because `Next` can hold an item.
+        let miss = match call.look_up().await {
+            Next::Return(item) => return Ok(item),
+            Next::Fill(miss) => Ok(miss),
+            Next::Bypass(recency) => Err(recency),
+        };
+        match miss {
+            Ok(miss) => call.load_and_fill(miss, loader).await,
+            Err(recency) => call.load_without_cache(recency, loader).await,
+        }
+    }
+
     async fn look_up(&self) -> Next<'a, C::Item> {
         let id = match Key::new(self.key.to_owned()) {
             Ok(key) => ObjectId::new(self.handle.bucket.clone(), key),
-            Err(error) => {
-                self.handle.report(ReadFailed, Some(self.key), error);
-                return Next::Bypass(Recency::SinceCall);
-            }
+            Err(error) => return self.bypass(ReadFailed, error),
         };
+
         let result = match self.handle.cache_state.suspension.cause() {
             None => self.read(id).await,
-            Some(cause) => {
-                let near = self.handle.readable_near_cache().and_then(|near| near.value_in_outage(&id));
-                suspension::start_probe(self.handle, &self.env, id);
-                near.and_then(|bytes| C::decode(bytes).ok()).map(|item| Next::Return(Some(item))).ok_or(cause)
-            }
+            Some(cause) => self.read_in_outage(id).ok_or(cause),
         };
+
         result.unwrap_or_else(|error| {
             // The store bucket that has replaced a lost cache may refuse reads.
             restore::start(self.handle, &self.env);
             let recency = if is_outage(&error) { Recency::SinceWrite } else { Recency::SinceCall };
-            self.handle.report(ReadFailed, Some(self.key), error);
+            self.report(ReadFailed, error);
             Next::Bypass(recency)
         })
     }
 
-    /// Reads the key from the near cache, or else from the cluster.
+    /// Reads only the near cache, and finds out in the background whether the cluster is back.
+    fn read_in_outage(&self, id: ObjectId) -> Option<Next<'a, C::Item>> {
+        let bytes = self.handle.readable_near_cache().and_then(|near| near.value_in_outage(&id));
+        suspension::start_probe(self.handle, &self.env, id);
+        Some(Next::Return(Some(C::decode(bytes?).ok()?)))
+    }
+
+    /// Reads the key through the near cache, and then from the cluster.
     async fn read(&self, id: ObjectId) -> Result<Next<'a, C::Item>, Error> {
-        let handle = self.handle;
-        let suspension = &handle.cache_state.suspension;
-        let defaults = suspension.observe(&self.env, handle.overrides.timeout(), handle.defaults()).await?;
+        let BucketHandle { kv, overrides, .. } = self.handle;
+        let defaults = self.request(overrides.timeout(), self.handle.defaults()).await?;
+        let read = overrides.read(defaults);
+
+        // A near cache knows that a key has no value, but not whether a loader has said so.
         let mut not_found = None;
-        if let Some(near) = handle.readable_near_cache() {
-            let read = handle.overrides.read(defaults);
-            let bytes = suspension.observe(&self.env, read.timeout, near.fetch_unexpired(&id, read)).await?;
+        if let Some(near) = self.handle.readable_near_cache() {
+            let bytes = self.request(read.timeout, near.fetch_unexpired(&id, read.clone())).await?;
             if let Some(item) = bytes.and_then(|bytes| C::decode(bytes).ok()) {
                 return Ok(Next::Return(Some(item)));
             }
@@ -94,58 +154,64 @@ impl<'a, C: Codec> Call<'a, C> {
         if not_found.as_ref().is_some_and(NotFound::is_confirmed) {
             return Ok(Next::Return(None));
         }
-        self.read_or_lease(id, defaults, not_found).await
+
+        let lookup = Lookup { kv: &**kv, id, defaults, read: uncached(read.r, read), write: overrides.write(defaults) };
+        self.read_or_lease(lookup, not_found).await
     }
 
     /// Repeats the read while other callers are loading, and once after it has evicted a value that does not decode.
     async fn read_or_lease(
         &self,
-        id: ObjectId,
-        defaults: BucketDefaults,
+        lookup: Lookup<'a>,
         not_found: Option<NotFound<'_>>,
     ) -> Result<Next<'a, C::Item>, Error> {
-        let handle = self.handle;
-        let read = handle.overrides.read(defaults);
-        let lookup =
-            Lookup { kv: &*handle.kv, id, read: uncached(read.r, read), write: handle.overrides.write(defaults) };
-        let max_wait = handle.overrides.timeout.unwrap_or(DEFAULT_MAX_WAIT);
+        let max_wait = self.handle.overrides.timeout.unwrap_or(MAX_WAIT);
         let deadline = self.env.clock.now() + max_wait;
         let mut has_evicted = false;
+
         loop {
-            let found = handle.cache_state.suspension.observe(&self.env, lookup.read.timeout, lookup.read()).await?;
-            handle.cache_state.suspension.record_response();
-            if !found.is_from_cache() && handle.cache_state.expected.is_set() && handle.kv.as_cache().is_some() {
-                restore::start(handle, &self.env);
-                handle.report(SettingsLost, Some(self.key), not_a_cache_error(&handle.bucket));
-                return Ok(Next::Bypass(Recency::SinceCall));
+            let found = self.request(lookup.read.timeout, lookup.read()).await?;
+            self.handle.cache_state.suspension.record_response();
+            if self.shows_lost_cache(&found) {
+                restore::start(self.handle, &self.env);
+                return Ok(self.bypass(SettingsLost, not_a_cache_error(&self.handle.bucket)));
             }
+
             let read = match found {
                 Found::Answer(read) => read,
-                Found::Miss(miss) => return Ok(Next::Fill(lookup.id, miss)),
+                Found::Miss(miss) => return Ok(Next::Fill(miss)),
+                // A load in this process has a result that the cache has not got, such as an error.
                 Found::Pending if self.caller.finished().is_some() => return Ok(Next::Bypass(Recency::SinceCall)),
                 Found::Pending if self.env.clock.now() < deadline => continue,
-                Found::Pending => {
-                    handle.report(SlowLoad, Some(self.key), still_loading_error(max_wait));
-                    return Ok(Next::Bypass(Recency::SinceCall));
-                }
+                Found::Pending => return Ok(self.bypass(SlowLoad, still_loading_error(max_wait))),
             };
+
+            // The cache has a loader's "not found", which the near cache may repeat for as long.
             let Some(value) = read.answer.siblings.iter().find_map(|sibling| sibling.value.as_ref()) else {
                 let hit = read.status.filter(|status| status.outcome == CacheOutcome::Hit);
                 if let Some((not_found, hit)) = not_found.zip(hit) {
-                    not_found.confirm_for(defaults.negative_ttl.saturating_sub(hit.age));
+                    not_found.confirm_for(lookup.defaults.negative_ttl.saturating_sub(hit.age));
                 }
                 return Ok(Next::Return(None));
             };
-            drop(handle.near.as_ref().map(|near| near.invalidate_on_drop(lookup.id.clone())));
+
+            // The near cache lacks this value.
+            drop(self.handle.near.as_ref().map(|near| near.invalidate_on_drop(lookup.id.clone())));
             match C::decode(value.bytes.clone()) {
                 Ok(item) => return Ok(Next::Return(Some(item))),
-                Err(error) => handle.report(Undecodable, Some(self.key), error),
+                Err(error) => self.report(Undecodable, error),
             }
+
             if has_evicted || !self.evict(&lookup, &read).await {
                 return Ok(Next::Bypass(Recency::SinceCall));
             }
             has_evicted = true;
         }
+    }
+
+    /// Returns whether a store bucket has answered in place of the cache that the handle has set up.
+    fn shows_lost_cache(&self, found: &Found<'_>) -> bool {
+        !found.is_from_cache() && self.handle.cache_state.expected.is_set() && self.handle.kv.as_cache().is_some()
     }
 
     /// Deletes a cached value, and returns whether it is gone. The condition spares a newer value, and a cache with a
@@ -155,52 +221,53 @@ impl<'a, C: Codec> Call<'a, C> {
         let options = WriteOptions { ttl: Lifetime::UNSPECIFIED, ..lookup.write.clone() };
         let delete = WriteRequest::delete(lookup.id.clone()).with_options(options);
         let delete = lookup.kv.submit(delete.with_condition(Condition::Version(etag.version())));
-        let result = self.handle.cache_state.suspension.observe(&self.env, lookup.write.timeout, delete).await;
+
+        let result = self.request(lookup.write.timeout, delete).await;
         result.err().is_none_or(|error| error.code == ErrorCode::PreconditionFailed)
     }
 
-    async fn load_and_fill(
+    async fn load_and_fill<E: LoaderError>(
         &self,
-        id: ObjectId,
         miss: Box<Miss<'_>>,
-        loader: impl Future<Output = Loaded<C::Item>>,
-    ) -> Loaded<C::Item> {
+        loader: impl Future<Output = Loaded<C::Item, E>>,
+    ) -> Loaded<C::Item, E> {
         let or_stale = |error| miss.stale_value().and_then(|stale| C::decode(stale.bytes).ok()).map(Some).ok_or(error);
+
         // That load began before this lease, so its value must not fill the cache.
         if let Some(shared) = self.caller.finished().and_then(Self::adopt) {
             return shared.or_else(or_stale);
         }
-        let decode = |value: Option<Value>| value.map(|value| C::decode(value.bytes)).transpose();
-        let value = match miss.keep_lease_during(Self::run(self.caller.begin_load(), loader)).await {
-            Ok((item, encoded)) => match encoded.and_then(|value| decode(value.clone()).map(|_| value)) {
-                Ok(value) => value,
-                Err(error) => {
-                    self.handle.report(NotStored, Some(self.key), error);
-                    return Ok(item);
-                }
-            },
+
+        let value = match miss.keep_lease_during(Self::load(self.caller.begin_load(), loader)).await {
+            Ok((_, Ok(value))) => value,
+            Ok((item, Err(error))) => {
+                self.report(NotStored, error);
+                return Ok(item);
+            }
             Err(error) => return or_stale(error),
         };
-        let newer = self.fill(id, miss, value.clone()).await.unwrap_or_else(|error| {
-            self.handle.report(NotStored, Some(self.key), error);
+
+        let newer = self.fill(miss, value.clone()).await.unwrap_or_else(|error| {
+            self.report(NotStored, error);
             None
         });
-        decode(newer).ok().flatten().map_or_else(|| decode(value), |newer| Ok(Some(newer)))
+
+        // The caller gets the value as later ones will. `load` has checked that its own decodes.
+        Ok(newer.into_iter().chain(value).find_map(|value| C::decode(value.bytes).ok()))
     }
 
-    async fn fill(&self, id: ObjectId, miss: Box<Miss<'_>>, value: Option<Value>) -> Loaded<Value> {
+    async fn fill(&self, miss: Box<Miss<'_>>, value: Option<Value>) -> Result<Option<Value>, Error> {
         let near = if value.is_some() { self.handle.near.as_ref() } else { None };
-        let _invalidation = near.map(|near| near.invalidate_on_drop(id));
-        let suspension = &self.handle.cache_state.suspension;
-        Ok(suspension.observe(&self.env, self.handle.overrides.timeout(), Box::pin(miss.fill(value))).await?)
+        let _invalidation = near.map(|near| near.invalidate_on_drop(miss.id().clone()));
+        self.request(self.handle.overrides.timeout(), Box::pin(miss.fill(value))).await
     }
 
-    async fn load_without_cache(
+    async fn load_without_cache<E: LoaderError>(
         &self,
         recency: Recency,
-        loader: impl Future<Output = Loaded<C::Item>>,
-    ) -> Loaded<C::Item> {
-        let load = match self.env.timeout(DEFAULT_MAX_WAIT, self.caller.join(recency)).await {
+        loader: impl Future<Output = Loaded<C::Item, E>>,
+    ) -> Loaded<C::Item, E> {
+        let load = match self.env.timeout(MAX_WAIT, self.caller.join(recency)).await {
             Ok(Joined::Began(load)) => load,
             Ok(Joined::Finished(result)) => match Self::adopt(result) {
                 Some(shared) => return shared,
@@ -208,35 +275,62 @@ impl<'a, C: Codec> Call<'a, C> {
             },
             Err(_) => self.caller.begin_load(),
         };
-        Ok(Self::run(load, loader).await?.0)
+        Ok(Self::load(load, loader).await?.0)
     }
 
     /// Runs the loader and shares its result. Returns the item and its encoding.
-    async fn run(
+    async fn load<E: LoaderError>(
         load: RunningLoad<'_>,
-        loader: impl Future<Output = Loaded<C::Item>>,
-    ) -> Result<(Option<C::Item>, Loaded<Value>), BoxError> {
+        loader: impl Future<Output = Loaded<C::Item, E>>,
+    ) -> Result<(Option<C::Item>, Loaded<Value, BoxError>), E> {
         let item = match loader.await {
             Ok(item) => item,
             Err(error) => {
-                load.finish(SharedResult::Failed(error.to_string()));
+                load.finish(SharedResult::Failed(error.share()));
                 return Err(error);
             }
         };
-        let encoded = item.as_ref().map(C::encode).transpose();
-        let bytes = |value: &Value| Bytes::clone(&value.bytes);
-        load.finish(
-            encoded.as_ref().map_or(SharedResult::Unencodable, |value| SharedResult::Loaded(value.as_ref().map(bytes))),
-        );
+
+        // A value that does not decode again is of no use to others.
+        let encode = |item| C::encode(item).and_then(|value| C::decode(value.bytes.clone()).map(|_| value));
+        let encoded = item.as_ref().map(encode).transpose();
+        load.finish(match &encoded {
+            Ok(value) => SharedResult::Loaded(value.as_ref().map(|value| Bytes::clone(&value.bytes))),
+            Err(_) => SharedResult::Unencodable,
+        });
         Ok((item, encoded))
     }
 
     /// Converts another caller's result. Returns `None` if this caller needs its own.
-    fn adopt(result: SharedResult) -> Option<Loaded<C::Item>> {
+    fn adopt<E: LoaderError>(result: SharedResult) -> Option<Loaded<C::Item, E>> {
         match result {
             SharedResult::Loaded(bytes) => bytes.map(C::decode).transpose().ok().map(Ok),
             SharedResult::Unencodable => None,
-            SharedResult::Failed(message) => Some(Err(message.into())),
+            SharedResult::Failed(error) => E::adopt(error).map(Err),
         }
     }
+
+    /// Runs a step under the handle's circuit breaker.
+    fn request<T>(
+        &self,
+        timeout: Duration,
+        step: impl Future<Output = Result<T, Error>>,
+    ) -> impl Future<Output = Result<T, Error>> {
+        self.handle.cache_state.suspension.observe(&self.env, timeout, step)
+    }
+
+    fn report(&self, kind: CacheProblemKind, cause: impl Into<BoxError>) {
+        self.handle.report(kind, Some(self.key), cause);
+    }
+
+    /// Reports why the key is loaded without the cache.
+    fn bypass(&self, kind: CacheProblemKind, cause: impl Into<BoxError>) -> Next<'a, C::Item> {
+        self.report(kind, cause);
+        Next::Bypass(Recency::SinceCall)
+    }
+}
+
+fn still_loading_error(waited: Duration) -> Error {
+    let detail = format!("other callers are still loading the key after {waited:?}; check their data source");
+    Error::refused(ErrorCode::ReadTimeout, detail)
 }

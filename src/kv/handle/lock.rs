@@ -194,6 +194,7 @@ impl Lock {
             let detail = format!("a lock needs a bucket with mode=linearizable, and {} is not one", bucket.bucket);
             return Err(Error::bad_parameter(detail).with_reason(ErrorReason::NotLinearizable).into());
         };
+        bucket.reject_idempotency_key("a lock")?;
         if ttl < 2 * drift {
             let detail = format!("a lock's TTL must be at least {:?}, twice cluster.max_clock_drift", 2 * drift);
             return Err(Error::bad_parameter(detail).into());

@@ -4,11 +4,14 @@ mod atomic;
 mod codec;
 mod error;
 mod expiry;
+mod explain;
+mod idempotency;
 mod index;
 mod load;
 mod lock;
 mod many;
 mod mergeable;
+mod miss;
 mod options;
 mod range;
 mod restore;
@@ -73,8 +76,10 @@ pub struct BucketHandle<C = Bytes> {
     overrides: Overrides,
     /// The near cache inside `kv`, for hits that need no allocation.
     near: Option<NearCache>,
-    /// Whether `kv` is a session, which must see every read.
-    in_session: bool,
+    /// Whether `kv` must see every read, because it is a session or explains them.
+    skips_local_hits: bool,
+    /// Whether `kv` gives every write the same idempotency key.
+    has_idempotency_key: bool,
     /// The remote client that `kv` is, which sends many keys in one request.
     batches: Option<Arc<dyn BatchKv>>,
     codec: PhantomData<fn() -> C>,
@@ -101,7 +106,8 @@ impl BucketHandle {
             on_cache_problem: None,
             overrides: Overrides::default(),
             near: None,
-            in_session: false,
+            skips_local_hits: false,
+            has_idempotency_key: false,
             batches: None,
             codec: PhantomData,
         })
@@ -140,27 +146,6 @@ impl<C: Codec> BucketHandle<C> {
     /// Returns all concurrent values of the key, newest first.
     pub async fn siblings(&self, key: &str) -> Result<Vec<C::Item>, HandleError> {
         values(self.read(key).await?).map(|bytes| Self::decode(key, bytes)).collect()
-    }
-
-    /// Returns the key's value, or on a miss awaits `loader` and stores its result. `Ok(None)` means that the source
-    /// has no such key.
-    ///
-    /// On a cache bucket, one caller per region runs its loader while the others wait. On a store bucket or a mock,
-    /// every caller that misses runs its own.
-    ///
-    /// The only error is [`HandleError::Loader`]. If a loader fails, the callers that wait on this handle or its clones
-    /// get its message. Whatever goes wrong in the cache, the call returns the result of a loader, and
-    /// [reports the problem](Self::on_cache_problem). Concurrent calls on this handle and its clones then share a load.
-    pub async fn get_or_load<E: Into<BoxError>>(
-        &self,
-        key: &str,
-        loader: impl Future<Output = Result<Option<C::Item>, E>>,
-    ) -> Result<Option<C::Item>, HandleError> {
-        if let Some(item) = self.local_hit(key).await.and_then(|bytes| C::decode(bytes).ok()) {
-            return Ok(Some(item));
-        }
-        let loader = async { loader.await.map_err(Into::into) };
-        Box::pin(load::get_or_load(self, key, loader)).await.map_err(HandleError::Loader)
     }
 
     fn decode(key: &str, bytes: Bytes) -> Result<C::Item, HandleError> {
@@ -239,6 +224,13 @@ impl<C> BucketHandle<C> {
         self.with(Overrides { w: Some(level), ..self.overrides })
     }
 
+    /// Returns a handle whose reads and writes of single keys let fallback nodes stand in for owners that are down, or do
+    /// not, whatever the bucket's `sloppy`.
+    #[must_use]
+    pub fn sloppy(&self, sloppy: bool) -> Self {
+        self.with(Overrides { sloppy: Some(sloppy), ..self.overrides })
+    }
+
     /// Returns a handle whose writes, including updates, expire after `ttl`.
     #[must_use]
     pub fn ttl(&self, ttl: Duration) -> Self {
@@ -271,7 +263,7 @@ impl<C> BucketHandle<C> {
     /// time. Its clones share the session.
     #[must_use]
     pub fn session(&self) -> Self {
-        Self { kv: Arc::new(Session::new(Arc::clone(&self.kv))), in_session: true, batches: None, ..self.clone() }
+        Self { kv: Arc::new(Session::new(Arc::clone(&self.kv))), skips_local_hits: true, batches: None, ..self.clone() }
     }
 
     fn with<D>(&self, overrides: Overrides) -> BucketHandle<D> {
@@ -283,7 +275,8 @@ impl<C> BucketHandle<C> {
             on_cache_problem: self.on_cache_problem.clone(),
             overrides,
             near: self.near.clone(),
-            in_session: self.in_session,
+            skips_local_hits: self.skips_local_hits,
+            has_idempotency_key: self.has_idempotency_key,
             batches: self.batches.clone(),
             codec: PhantomData,
         }
@@ -299,7 +292,7 @@ impl<C> BucketHandle<C> {
 
     /// Returns the near cache if this handle may read it directly.
     fn readable_near_cache(&self) -> Option<&NearCache> {
-        if self.in_session {
+        if self.skips_local_hits {
             return None;
         }
 
@@ -308,12 +301,14 @@ impl<C> BucketHandle<C> {
         is_single_replica(level).then_some(near)
     }
 
-    /// Looks the key up in this process: in the near cache, or else in an embedded node's cache bucket.
+    /// Looks the key up in this process, without allocating: in the near cache, or else in an embedded node's cache bucket.
+    /// Every read that can be a local hit starts here.
     async fn local_hit(&self, key: &str) -> Option<Bytes> {
         // A loop of hits would otherwise keep the invalidations on its thread from ever running.
         tokio::task::coop::consume_budget().await;
         match self.readable_near_cache() {
             Some(near) => near.hit(&self.bucket, key.as_bytes()),
+            None if self.skips_local_hits => None,
             None => self.kv.as_cache()?.local_hit(&self.bucket, key.as_bytes()),
         }
     }
@@ -383,6 +378,9 @@ impl<C> BucketHandle<C> {
         let mut write = self.overrides.write(defaults);
         let overwrites = defaults.should_overwrite(&write);
         let defaults = BucketDefaults { needs_context: defaults.needs_context && !overwrites, ..defaults };
+        if defaults.needs_context {
+            self.reject_idempotency_key("a write that needs a context, as below a quorum or with sloppy,")?;
+        }
         if defaults.needs_context || defaults.replaces_only_seen {
             let mut reads = self.overrides.context_read(defaults);
             if value.is_some() {

@@ -20,6 +20,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct Overrides {
     pub(super) r: Option<Level>,
     pub(super) w: Option<Level>,
+    pub(super) sloppy: Option<bool>,
     pub(super) timeout: Option<Duration>,
     pub(super) ttl: Lifetime,
     pub(super) keep_ttl: bool,
@@ -34,7 +35,7 @@ impl Overrides {
     pub(super) fn read(&self, defaults: BucketDefaults) -> ReadOptions {
         let r = self.r.unwrap_or(defaults.r);
         let timeout = self.timeout.unwrap_or(self.timeout() + defaults.load_timeout);
-        ReadOptions { r, sloppy: defaults.sloppy, timeout, ..ReadOptions::default() }
+        ReadOptions { r, sloppy: self.sloppy.unwrap_or(defaults.sloppy), timeout, ..ReadOptions::default() }
     }
 
     /// Plans the reads before a write. A caller that sets only the write level has asked for that level's availability.
@@ -45,7 +46,13 @@ impl Overrides {
 
     pub(super) fn write(&self, defaults: BucketDefaults) -> WriteOptions {
         let w = self.w.unwrap_or(defaults.w);
-        WriteOptions { w, sloppy: defaults.sloppy, timeout: self.timeout(), ttl: self.ttl, ..WriteOptions::default() }
+        WriteOptions {
+            w,
+            sloppy: self.sloppy.unwrap_or(defaults.sloppy),
+            timeout: self.timeout(),
+            ttl: self.ttl,
+            ..WriteOptions::default()
+        }
     }
 
     /// Adds the options that [`WriteOptions`] lacks.

@@ -5,6 +5,7 @@
 //!
 //! No invalidation revokes these loads, so a call uses a value only if its load is recent enough: see [`Recency`].
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -12,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use super::BoxError;
 use crate::protocol::types::sync::Mutex;
 
 /// The loads that a call may take its value from.
@@ -30,8 +32,39 @@ pub(super) enum SharedResult {
     Loaded(Option<Bytes>),
     /// The value cannot be encoded, so each caller needs its own.
     Unencodable,
-    /// The message of the loader's error.
-    Failed(String),
+    Failed(SharedError),
+}
+
+/// A loader's error, in the form in which other callers get it.
+pub(super) type SharedError = Arc<dyn Any + Send + Sync>;
+
+/// The error type of a call.
+pub(super) trait LoaderError: Sized {
+    fn share(&self) -> SharedError;
+
+    /// Converts another caller's error. Returns `None` if it has another type, so that this caller needs its own load.
+    fn adopt(shared: SharedError) -> Option<Self>;
+}
+
+/// A box has one owner, so the other callers get its message.
+impl LoaderError for BoxError {
+    fn share(&self) -> SharedError {
+        Arc::new(self.to_string())
+    }
+
+    fn adopt(shared: SharedError) -> Option<Self> {
+        shared.downcast_ref::<String>().map(|message| message.as_str().into())
+    }
+}
+
+impl<E: Send + Sync + 'static> LoaderError for Arc<E> {
+    fn share(&self) -> SharedError {
+        Arc::<E>::clone(self)
+    }
+
+    fn adopt(shared: SharedError) -> Option<Self> {
+        shared.downcast().ok()
+    }
 }
 
 /// The keys for which calls are in progress. Events are ordered by ticks, which start at one.
@@ -116,6 +149,7 @@ impl Caller<'_> {
             Recency::SinceCall => self.began,
             Recency::SinceWrite => self.last_write,
         };
+
         let mut changes = self.loads.subscribe();
         loop {
             let mut joined = None;
@@ -131,6 +165,7 @@ impl Caller<'_> {
             if let Some(joined) = joined {
                 return joined;
             }
+
             // Cannot fail, because this caller keeps the sender.
             let _ = changes.changed().await;
         }

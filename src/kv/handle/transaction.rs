@@ -64,6 +64,7 @@ impl<C> BucketHandle<C> {
         F: Future<Output = Result<T, E>>,
         E: From<HandleError>,
     {
+        self.reject_idempotency_key("a transaction").map_err(HandleError::from)?;
         let mut conflicts = 0;
         loop {
             let state = Arc::<Mutex<State>>::default();

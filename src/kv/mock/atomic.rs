@@ -1,10 +1,10 @@
 //! The mock's linearizable buckets and atomic cache writes. They execute operations with the same code as a node.
 
 use super::{MockKv, State, quorum_counts, read_quorum};
-use crate::datatypes::atomic::{Applied, Entry, Moment, Operation, Register};
+use crate::datatypes::atomic::{Action, Applied, Entry, Moment, Operation, Register};
 use crate::kv::admin::BucketRules;
 use crate::kv::{
-    ContextToken, Counted, ETag, Error, Lifetime, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer,
+    ContextToken, Counted, ETag, Error, FloorToken, Lifetime, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer,
     WriteOptions, WriteRequest, etag_of, views,
 };
 use crate::protocol::causality::{BlindWrites, MergeRules};
@@ -14,10 +14,19 @@ impl State {
     pub(super) fn read_register(&mut self, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
         let counted = read_quorum(options.r)?;
         reject_weak(options.sloppy, &id.bucket)?;
+        let explain = options.explain.then(Default::default);
+
+        if options.floor.as_ref().is_some_and(FloorToken::is_before_load) {
+            // As on a node, an expiry becomes a delete, whose version the context must have.
+            let read = |register| execute(register, &Operation::new(Action::Read), self.wall);
+            let applied = self.registers.get_mut(id).map_or_else(|| Register::default().into_read(), read);
+            return Ok(applied.into_load_answer(counted, explain));
+        }
+
         let is_weak = counted.needed == 1 && options.floor.is_none();
         let stale = if is_weak { self.lagging_registers.get(id) } else { None };
         let register = stale.or(self.registers.get(id)).cloned().unwrap_or_default();
-        let answer = read(register, self.wall).into_read_answer(counted, options.explain.then(Default::default));
+        let answer = read(register, self.wall).into_read_answer(counted, explain);
         Ok(if is_weak { answer.without_version() } else { answer })
     }
 }

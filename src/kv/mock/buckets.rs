@@ -12,6 +12,9 @@ use crate::protocol::ring::grouping::Delimiter;
 use crate::protocol::ring::{BucketKind, BucketSettings, Index};
 use crate::protocol::types::{Bucket, ObjectId};
 
+/// The time that a cache allows for a read of its backing bucket.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The settings of the configured buckets.
 #[derive(Debug, Default)]
 pub(super) struct MockBuckets {
@@ -95,12 +98,17 @@ impl MockBuckets {
     pub(super) fn defaults(&self, bucket: &Bucket, reject_blind: bool) -> Result<BucketDefaults, Error> {
         let (settings, values) = self.settings(bucket);
         let defaults = BucketDefaults::of(&BucketView::new(bucket, &settings, &values, &BucketRules::BUILT_IN), None)?;
+        let load_timeout = if self.backing.contains_key(bucket) { LOAD_TIMEOUT } else { Duration::ZERO };
+        let defaults = BucketDefaults { load_timeout, ..defaults };
         Ok(match settings.kind() {
             BucketKind::Linearizable => {
                 BucketDefaults { max_clock_drift: Some(DriftRule::default().max_clock_drift), ..defaults }
             }
             BucketKind::Mergeable(_) => defaults,
             BucketKind::LastWriteWins if !reject_blind => defaults,
+            BucketKind::Cache if !reject_blind => {
+                BucketDefaults { needs_context: true, accepts_overwrite: true, ..defaults }
+            }
             // A blind write would be refused, or become a sibling.
             _ => BucketDefaults { needs_context: true, ..defaults },
         })

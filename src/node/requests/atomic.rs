@@ -9,12 +9,12 @@ use super::fleet_gate::StoreAccess;
 use super::growth::check_replacement;
 use super::observation::{Metric, Observation};
 use super::store::with_trace_id;
-use crate::datatypes::atomic::{Action, Applied, Operation, Register};
+use crate::datatypes::atomic::{Action, Applied, Operation, Register, Version};
 use crate::features::atomic::{AtomicPlan, AtomicResult};
 use crate::features::transactions::Registers;
 use crate::kv::atomic::not_atomic_error;
 use crate::kv::cache::OnMiss;
-use crate::kv::{Error, InternalCause, Lifetime, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
+use crate::kv::{Error, FloorToken, InternalCause, Lifetime, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
 use crate::node::buckets::catalog::Catalog;
 use crate::node::buckets::locks::LockSupport;
 use crate::node::state::NodeState;
@@ -102,11 +102,16 @@ impl AtomicRequests {
         let AtomicResult { applied, counted, explain, .. } = self.apply(id, plan).await?;
         let applied = elements::assemble(self, id, applied, options.timeout).await?;
         let explain = with_trace_id(options.trace, explain);
-        Ok(if on_miss == OnMiss::Lease {
-            applied.into_load_answer(counted, explain)
-        } else {
-            applied.into_read_answer(counted, explain)
-        })
+        if on_miss != OnMiss::Lease && !options.floor.as_ref().is_some_and(FloorToken::is_before_load) {
+            return Ok(applied.into_read_answer(counted, explain));
+        }
+
+        // A key without a record has no version that a later write and delete would change for good.
+        let mut gc_epoch = 0;
+        if applied.version == Version::default() {
+            gc_epoch = Box::pin(self.apply_at_quorum(id, Operation::peek(), options.timeout)).await?.gc_epoch;
+        }
+        Ok(Applied { gc_epoch, ..applied }.into_load_answer(counted, explain))
     }
 
     pub(crate) async fn write(

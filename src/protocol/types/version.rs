@@ -26,6 +26,12 @@ impl Version {
         Self(self.0.max(u128::from(gc_epoch) << 64).saturating_add(1))
     }
 
+    /// Returns this version, or for a key without a record one that changes before GC can remove a later record. No value
+    /// ever has that one.
+    pub(crate) fn or_epoch(self, gc_epoch: u64) -> Self {
+        if self == Self::default() { Self(u128::from(gc_epoch) << 64) } else { self }
+    }
+
     /// Returns the upper half of the versions that a restored cluster assigns under `ballot`.
     ///
     /// The lost cluster may have reached any GC epoch, so only time can order the two. Ballots rise across GC, but not

@@ -16,7 +16,7 @@ use super::pipeline::{MAX_IN_FLIGHT, Parts};
 use super::pubsub::subscription_change;
 use super::scripts::StagedScripts;
 use super::session::{Call, Session};
-use super::watched::{WatchedKey, WatchedKeys};
+use super::watched::WatchedKeys;
 use crate::datatypes::redis::{Reply, Scope, is_cancelled};
 
 /// Maximum size of a connection's watched keys, and the size that each has in addition to its name.
@@ -162,8 +162,7 @@ impl Session<'_> {
         database.check_supports(call)?;
         let generation = self.server.node.generation(self.bucket());
         for keys in keys.chunks(MAX_IN_FLIGHT) {
-            let watch =
-                |key: Bytes| async move { database.read(&key, true).await.map(|read| (key, WatchedKey::of(&read))) };
+            let watch = |key: Bytes| async move { database.watch(&key).await.map(|watched| (key, watched)) };
             new.extend(try_join_all(keys.iter().map(|key| (*key).clone()).map(watch).collect::<Vec<_>>()).await?);
         }
         self.transaction.watch =
@@ -231,6 +230,12 @@ impl Session<'_> {
             scripts.commit();
             return self.exec_in_order(None, steps).await;
         };
+        if let Some(watched) = &watched
+            && Box::pin(database.may_have_erased_change(watched)).await?
+        {
+            return Ok(Reply::NullArray);
+        }
+
         // On a full disk the deletes would run without the other writes.
         let only_deletes = on_keys.iter().all(|call| !call.is_write() || matches!(call.command.name, "del" | "unlink"));
         let result = database.run_atomically(on_keys, watched.as_deref()).await;

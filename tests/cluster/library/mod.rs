@@ -8,4 +8,5 @@ mod handle;
 mod mergeable;
 #[cfg(feature = "sim")]
 mod near_cache;
+mod options;
 mod outage;

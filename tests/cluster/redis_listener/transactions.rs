@@ -1,8 +1,13 @@
 //! `MULTI`, `WATCH` and scripts.
 
+use std::time::Duration;
+
+use quorate::Node;
+
 use super::{Connection, cluster, configure, connect};
 use crate::support::cpu;
-use crate::support::embedded::stop;
+use crate::support::embedded::{audit, config, stop};
+use crate::support::wait::until;
 
 const MULTI: (&str, &str) = ("MULTI", "OK");
 
@@ -231,4 +236,25 @@ async fn each_node_has_its_own_script_cache() {
     b.expect(&[(&by_hash, "-NOSCRIPT"), (&by_text, "4"), (&by_hash, "6")]).await;
     b.expect(&[("EVAL 'return 1' 2 a b", "1"), ("SCRIPT FLUSH", "OK"), (&by_hash, "-NOSCRIPT")]).await;
     stop(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_detects_a_create_and_delete_that_gc_has_erased() {
+    let _cpu = cpu::shared().await;
+    let mut config = config("n1", "127.0.0.1:1", Vec::new());
+    config.cluster.partitions = 4;
+    config.cluster.idempotency_window = Duration::from_secs(1);
+    config.node.collect_linger = Duration::from_secs(1);
+    let builder = Node::builder().config(config).peer_listen("127.0.0.1:0").redis_listen("127.0.0.1:0");
+    let node = builder.start().await.unwrap();
+    node.wait_until_ready().await.unwrap();
+    let (mut a, mut b) = (connect(&node).await, connect(&node).await);
+    a.expect(&[("SET other 1", "OK"), ("WATCH k", "OK")]).await;
+
+    let count_records = || audit(&node, 4).records.len();
+    b.expect(&[("SET k 1", "OK"), ("DEL k", "1")]).await;
+    let with_tombstone = count_records();
+    until("GC has removed the tombstone", async || count_records() < with_tombstone).await;
+    a.expect(&[MULTI, ("SET k 2", "QUEUED"), ("EXEC", "nil")]).await;
+    stop(vec![node]).await;
 }

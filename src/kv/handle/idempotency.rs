@@ -1,0 +1,79 @@
+//! A handle whose writes an application can repeat.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::BucketHandle;
+use crate::kv::moment::Moment;
+use crate::kv::{Error, Kv, WriteAnswer, WriteRequest, forward, writes_through_submit};
+use crate::platform::env::{BoxFuture, Clock};
+use crate::protocol::types::ObjectId;
+use crate::protocol::types::sync::Mutex;
+
+impl<C> BucketHandle<C> {
+    /// Returns a handle for one write and its repeats, which apply once. `key` has 1 to 255 bytes.
+    ///
+    /// Repeat the write through this handle or its clones, which know the age of the first attempt. If the cluster cannot
+    /// remember that far back, the repeat then fails instead of applying twice. A different write to the same key fails.
+    ///
+    /// A call that reads before it writes would differ each time, so it cannot be repeated: `update`, `update_atomically`,
+    /// `transaction`, `lock`, and a put or delete that needs a context.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> Result<(), quorate::HandleError> {
+    /// let accounts = quorate::BucketHandle::new(quorate::MockKv::default(), "accounts")?;
+    /// accounts.ensure(serde_json::json!({"mode": "linearizable"})).await?;
+    /// let payment = accounts.idempotency_key("payment 17");
+    /// assert_eq!(payment.increment("ada", 100).await?, 100);
+    /// assert_eq!(payment.increment("ada", 100).await?, 100);
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn idempotency_key(&self, key: impl Into<Bytes>) -> Self {
+        let kv = Arc::clone(&self.kv);
+        let kv = Arc::new(Idempotent { kv, key: key.into(), clock: self.env().clock, began: Mutex::default() });
+        Self { kv, has_idempotency_key: true, batches: None, ..self.clone() }
+    }
+
+    /// Refuses a `call` whose request depends on what it has read, if the handle promises that it can be repeated.
+    pub(super) fn reject_idempotency_key(&self, call: &str) -> Result<(), Error> {
+        if self.has_idempotency_key {
+            let detail =
+                format!("{call} reads first, so a repeat would differ; use a handle without an idempotency key");
+            return Err(Error::bad_parameter(detail));
+        }
+        Ok(())
+    }
+}
+
+/// Gives each write the idempotency key, and each repeat its age.
+struct Idempotent {
+    kv: Arc<dyn Kv>,
+    key: Bytes,
+    clock: Arc<dyn Clock>,
+    /// The first attempt on each object.
+    began: Mutex<BTreeMap<ObjectId, Moment>>,
+}
+
+#[deny(clippy::missing_trait_methods)]
+impl Kv for Idempotent {
+    fn submit(&self, mut request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        if request.options.idempotency_key.is_none() {
+            request.options.idempotency_key = Some(self.key.clone());
+            match self.began.lock().entry(request.id.clone()) {
+                Entry::Occupied(first) => request.retry_age = Some(first.get().elapsed(&*self.clock)),
+                Entry::Vacant(first) => _ = first.insert(Moment::now(&*self.clock)),
+            }
+        }
+        self.kv.submit(request)
+    }
+
+    writes_through_submit!();
+
+    forward!([this => this.kv] get, list, list_range, changes, transact, elements, append_elements);
+    forward!([this => this.kv] bucket_defaults, configure_bucket, ensure_bucket, ensure_and_confirm_bucket);
+    forward!([this => this.kv] as_cache, as_watch, as_indexes);
+}
