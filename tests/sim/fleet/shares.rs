@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate::options::BucketOptions;
 use quorate::sim::net::CrashKind;
-use quorate::{HandleError, Level};
+use quorate::{HandleError, Level, Update};
 
 use super::harness::{Fleet, Instance, Setup};
 use super::{Checked, assert_holds};
@@ -115,6 +115,40 @@ fn shares_of_former_members_are_folded_away() {
         let early = Box::pin(replace_instances(fleet, &counts, 3)).await?;
         let late = Box::pin(replace_instances(fleet, &counts, 12)).await?;
         ensure!(4 * late <= 5 * early, "{early} bytes have grown to {late}");
+        Ok(())
+    });
+}
+
+/// The limit is a tenth of the default, and so is the number of fields.
+#[test]
+fn shares_that_await_their_fold_do_not_count_toward_max_object() {
+    assert_holds(Setup::default(), async |fleet| {
+        let first = fleet.found(3).await?.remove(0);
+        let options = BucketOptions::map().max_value(100 << 10).max_object(400 << 10);
+        first.node.open_bucket("maps").unwrap().ensure(options.into()).await.map_err(|error| error.to_string())?;
+        fleet.settle().await?;
+
+        let urls: Vec<String> = (0..160).map(|number| format!("{number:0300}")).collect();
+        for deploy in 1..=3 {
+            let instances = fleet.instances();
+            for (done, instance) in instances.iter().enumerate() {
+                let maps =
+                    instance.node.open_bucket("maps").unwrap().level(Level::All).maps::<BTreeMap<String, usize>>();
+                for some in urls.chunks(64) {
+                    let update = some.iter().fold(Update::new(), |update, url| update.increment_field(url, 1));
+                    let map = maps.patch("key", update).await.map_err(|error| error.to_string())?;
+                    ensure!(map[&some[0]] == 3 * (deploy - 1) + done + 1, "a count is {}", map[&some[0]]);
+                }
+            }
+            if deploy < 3 {
+                for instance in &instances {
+                    fleet.replace(instance).await?;
+                }
+                fleet.settle().await?;
+            }
+        }
+        let bytes = fleet.instances()[0].stored_bytes();
+        ensure!(bytes > 400 << 10, "the shares take only {bytes} bytes");
         Ok(())
     });
 }

@@ -26,8 +26,11 @@ impl Shard {
 
         let (object, _) = self.gc_states.strip_collected(&write.place, minted.object, GcState::strip_outgoing);
         let versioned = VersionedWrite::encode(object, minted.dot, false, epoch);
-        let bytes = versioned.record.len();
-        if bytes > write.max_object && versioned.object.siblings().len() > local.siblings().len() {
+        if versioned.record.len() > write.max_object
+            && versioned.object.siblings().len() > local.siblings().len()
+            && let bytes = versioned.object.entry_bytes()
+            && bytes > write.max_object
+        {
             return Err(ReplicaError::ObjectTooLarge { bytes, most: write.max_object });
         }
 

@@ -12,6 +12,7 @@
 //!
 //! Text is prefixed with its length, and integers are as in the record format.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::BufMut;
@@ -151,6 +152,18 @@ impl Object {
     /// Returns whether the object is a counter, set or map.
     pub(crate) fn is_mergeable(&self) -> bool {
         self.siblings.iter().any(Sibling::is_head)
+    }
+
+    /// Returns the size of the entries, with one share for each field. Further shares and their deductions depend on how
+    /// many actors the cluster has had, which is not in a client's hands.
+    pub(crate) fn entry_bytes(&self) -> usize {
+        let mut counted = BTreeSet::new();
+        let entries = self.payloads().filter(|payload| payload.head_type().is_none());
+        let entries = entries.filter(|payload| match Entry::decode(payload) {
+            Ok(Entry::Share { name, .. }) => counted.insert(name),
+            _ => true,
+        });
+        entries.filter_map(|payload| payload.value.as_ref()).map(|value| value.len()).sum()
     }
 
     /// Returns how much longer than a tombstone the object must be kept. The head of a deleted key has the deductions
