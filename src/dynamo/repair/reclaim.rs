@@ -15,7 +15,7 @@ use tracing::debug;
 use crate::dynamo::cluster::{Gossiper, NodeContext};
 use crate::dynamo::replica::{ReplicaError, expire_early};
 use crate::protocol::ring::Layout;
-use crate::protocol::types::{PartitionId, Wall};
+use crate::protocol::types::{Mono, PartitionId, Wall};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The index of expiry times has whole seconds.
@@ -26,6 +26,34 @@ const CONCURRENT_PARTITIONS: usize = 16;
 /// times its size in memory.
 const LIMIT_DIVISOR: u64 = 64;
 const FREE_SPACE_DIVISOR: u64 = 12;
+/// Time after a layout change in which consumers can read the entries of the keys that it has moved.
+const CATCH_UP_TIME: Duration = Duration::from_secs(600);
+
+/// The log bytes of recent layout changes. A gainer logs all keys that it copies, faster than any consumer reads them, and a
+/// consumer may have to wait until the change is complete.
+#[derive(Default)]
+struct MovedEntries {
+    bytes: u64,
+    needed_until: Mono,
+    /// The live layouts and the logged bytes at the previous poll.
+    live: Vec<u64>,
+    logged: u64,
+}
+
+impl MovedEntries {
+    /// Records a poll, and returns the bytes that the logs keep beyond their usual size.
+    fn update(&mut self, live: Vec<u64>, logged: u64, now: Mono) -> u64 {
+        if now > self.needed_until {
+            self.bytes = 0;
+        }
+        if live.len() > 1 || live != self.live {
+            self.bytes += logged.saturating_sub(self.logged);
+            self.needed_until = now + CATCH_UP_TIME;
+        }
+        (self.live, self.logged) = (live, logged);
+        self.bytes
+    }
+}
 
 /// Answers other members' checks. Starts the tasks, if the store is in memory and has a limit.
 pub(crate) fn spawn(node: &NodeContext, gossiper: &Gossiper) {
@@ -38,16 +66,23 @@ pub(crate) fn spawn(node: &NodeContext, gossiper: &Gossiper) {
 
 async fn run_log_trimming(node: NodeContext) {
     let tracker = node.replica.health().disk_space();
+    let mut moved = MovedEntries::default();
     loop {
         node.env.clock.sleep(POLL_INTERVAL).await;
+        let Some(snapshot) = node.layout_manager.snapshot() else { continue };
+        let moved_bytes = moved.update(snapshot.live(), node.replica.logged_bytes(), node.env.clock.now());
         if !tracker.is_under_pressure() {
             continue;
         }
 
-        let Some((space, _)) = tracker.space() else { continue };
-        let feeds = node.layout_manager.newest().map_or(0, |layout| layout.feeds().count() as u64);
+        let Some((space, reserve)) = tracker.space() else { continue };
+        let feeds = snapshot.newest().feeds().count() as u64;
         let all_bytes = (space.total / LIMIT_DIVISOR).max(space.free / FREE_SPACE_DIVISOR);
-        let Some(max_bytes) = all_bytes.checked_div(feeds) else { continue };
+        let Some(share) = all_bytes.checked_div(feeds) else { continue };
+
+        // A consumer can start again, so its entries must not be the reason that writes are refused.
+        let has_room = space.free > reserve + reserve / 4;
+        let max_bytes = if has_room { share + moved_bytes } else { share };
         if let Err(error) = node.replica.upkeep().trim_change_logs(Wall(0), max_bytes).await {
             debug!(%error, "cannot shorten the change logs; will retry");
         }

@@ -203,6 +203,11 @@ impl Replica {
         self.inner.change_logs.max_clock_drift
     }
 
+    /// Returns the bytes that have been appended to the logs of the current feeds, including those deleted since.
+    pub(crate) fn logged_bytes(&self) -> u64 {
+        self.inner.change_logs.active.load().values().map(|log| log.state.lock().head.offset).sum()
+    }
+
     /// Starts and ends logs according to the newest layout. Call it before any request can use that layout.
     pub(crate) fn follow_feeds(&self, layout: &Layout) {
         let logs = &self.inner.change_logs;

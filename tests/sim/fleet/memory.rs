@@ -1,8 +1,10 @@
 //! A member under memory pressure frees dead keys within seconds, and that brings back no value and repeats no write.
 
+use std::cell::Cell;
+
 use quorate::errors::ErrorReason;
 use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
-use quorate::{Kv as _, Level};
+use quorate::{Bucket, ChangeOptions, Kv as _, Level};
 use serde_json::json;
 
 use super::harness::{HOME, Instance, Setup};
@@ -10,19 +12,19 @@ use super::{Checked, assert_holds};
 use crate::harness::SECOND;
 use crate::world::id;
 
-fn small() -> Setup {
+pub(super) fn small() -> Setup {
     Setup { memory: Some(64 << 20), remove_after: 600 * SECOND, ..Setup::default() }
 }
 
 /// Fills just over half of each store.
-async fn add_pressure(instance: &Instance) -> Checked {
+pub(super) async fn add_pressure(instance: &Instance) -> Checked {
     for key in 0..34 {
         instance.store.put(&format!("ballast-{key}"), vec![7; 256 << 10]).await.map_err(|error| error.to_string())?;
     }
     Ok(())
 }
 
-fn stored_keys(instance: &Instance) -> usize {
+pub(super) fn stored_keys(instance: &Instance) -> usize {
     use std::ops::Bound::Unbounded;
     instance.node.replica().storage().scan(quorate::platform::storage::Keyspace::Objects, Unbounded, Unbounded).count()
 }
@@ -251,5 +253,50 @@ fn lone_member_of_a_zone_warns_before_it_is_full() {
 
         add_pressure(&instances[0]).await?;
         fleet.until("only the lone member warns", || warned() == [false, false, false, false, true]).await
+    });
+}
+
+/// Long keys make the logs of the copies as large as many more short ones would.
+#[test]
+fn feed_cursor_outlasts_a_deploy_of_stores_that_are_mostly_full() {
+    assert_holds(small(), async |fleet| {
+        let old = fleet.found(3).await?;
+        old[0].store.ensure(json!({"changes": true})).await.map_err(|error| error.to_string())?;
+        fleet.settle().await?;
+        let is_filled =
+            || old[0].node.replica().health().disk_space().space().is_some_and(|(it, _)| it.free < it.total * 31 / 100);
+        let mut count = 0;
+        while !is_filled() {
+            old[0].store.put(&format!("{count:01000}"), vec![7; 3 << 10]).await.map_err(|error| error.to_string())?;
+            count += 1;
+        }
+        fleet.time.sleep(SECOND).await;
+
+        let is_deployed = Cell::new(false);
+        let deploy = async {
+            fleet.time.sleep(10 * SECOND).await;
+            for instance in &old {
+                fleet.replace(instance).await?;
+            }
+            fleet.time.sleep(5 * SECOND).await;
+            is_deployed.set(true);
+            Ok(())
+        };
+        let consume = async {
+            let mut cursor = None;
+            while !is_deployed.get() {
+                let instances = fleet.instances();
+                let instance = instances.iter().rev().find(|instance| instance.is_ready()).unwrap();
+                let options = ChangeOptions::default().with_cursor(cursor);
+                let page = instance.node.changes(Bucket::new("store").unwrap(), options).await;
+                let page = page.map_err(|error| error.to_string())?;
+                cursor = Some(page.cursor);
+                if !page.more {
+                    fleet.time.sleep(2 * SECOND).await;
+                }
+            }
+            Ok(())
+        };
+        tokio::try_join!(Box::pin(deploy), Box::pin(consume)).map(drop)
     });
 }
