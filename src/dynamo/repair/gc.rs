@@ -5,7 +5,8 @@
 //! idempotency window, because request IDs are removed with the object). It then takes all replicas through mark,
 //! drain, seal and drop. Keys that differ between replicas wait for anti-entropy.
 //!
-//! Under memory pressure the grace period is a few seconds (see `reclaim`).
+//! Under memory pressure the grace period is a few seconds (see `reclaim`), and a bucket does not wait for a region that has
+//! no replica of it (`bucket_round`).
 //!
 //! A round starts only if the partition is not moving, all its replicas and fallbacks are up, and the former ones have
 //! confirmed that they store none of it (`former_holders`). A node that blocks GC is reported.
@@ -18,6 +19,7 @@
 //! records or 4 MiB. The worker rests after each partition for the time of its scan (see `pacer`).
 
 mod backlog;
+mod bucket_round;
 mod former_holders;
 mod step;
 
@@ -35,6 +37,7 @@ use crate::protocol::types::sync::Mutex;
 
 pub use step::execute_gc_step;
 
+use self::bucket_round::Bystanders;
 use self::former_holders::HolderLists;
 use super::pacer::Priority;
 use super::worker::{Worker, WorkerRegistry};
@@ -125,6 +128,7 @@ struct Inner {
     worker: Worker,
     memory: Mutex<PassState>,
     holder_lists: Arc<HolderLists>,
+    bystanders: Mutex<Bystanders>,
     /// Partitions with GC work in progress.
     busy: Mutex<BTreeSet<PartitionId>>,
 }
@@ -146,6 +150,7 @@ impl Reaper {
         let linger = linger.max(idempotency_window).max(max_clock_drift);
         let holder_lists = HolderLists::open(&replica, &peers, &layout_manager);
         context.env.tasks.spawn(Arc::clone(&holder_lists).follow_layouts());
+        bucket_round::serve(context);
 
         let inner = Inner {
             env,
@@ -157,6 +162,7 @@ impl Reaper {
             worker,
             memory: Mutex::default(),
             holder_lists,
+            bystanders: Mutex::default(),
             busy: Mutex::default(),
         };
         let this = Self { inner: Arc::new(inner) };
@@ -207,6 +213,10 @@ impl Reaper {
         }
 
         self.check_former_holders(snapshot).await;
+        if replica.health().disk_space().is_memory() {
+            self.check_bystanders(snapshot).await;
+        }
+
         let layout = snapshot.newest();
         let up = self.inner.peers.up();
         let is_up = |store: StoreId| store == snapshot.me || up.is_up(store);
@@ -303,6 +313,12 @@ impl Reaper {
         let mut collected = 0;
         let mut scan_time = Duration::ZERO;
         let ended = self.collect(snapshot, partition, &mut waits, &mut collected, &mut scan_time).await;
+        if matches!(ended, Err(GcError::HeldUp(_)))
+            && self.collects_early()
+            && let Err(error) = Box::pin(self.collect_by_bucket(snapshot, partition)).await
+        {
+            debug!(%partition, why = %error, "cannot collect a bucket without the other regions");
+        }
 
         match &ended {
             Ok(()) => {}
@@ -345,6 +361,17 @@ impl Reaper {
         PartitionClaim::acquire(&self.inner.busy, partition)
     }
 
+    /// Returns the time up to which tombstones are past the grace period.
+    fn ripe_before(&self, snapshot: &LayoutSnapshot) -> Result<Wall, GcError> {
+        // A wrong clock could make any tombstone look old enough.
+        if !self.inner.replica.identity().is_clock_confirmed() {
+            return Err(held_up(snapshot.me, "its clock has not been confirmed against the other members"));
+        }
+
+        let linger = u64::try_from(self.grace_period().as_millis()).unwrap_or(u64::MAX);
+        Ok(Wall(self.inner.env.clock.wall().0.saturating_sub(linger)))
+    }
+
     /// Scans a partition for eligible tombstones and collects them in rounds.
     async fn collect(
         &self,
@@ -355,13 +382,7 @@ impl Reaper {
         scan_time: &mut Duration,
     ) -> Result<(), GcError> {
         let Inner { env, replica, .. } = &*self.inner;
-        // A wrong clock could make any tombstone look old enough.
-        if !replica.identity().is_clock_confirmed() {
-            return Err(held_up(snapshot.me, "its clock has not been confirmed against the other members"));
-        }
-
-        let linger = u64::try_from(self.grace_period().as_millis()).unwrap_or(u64::MAX);
-        let before = Wall(env.clock.wall().0.saturating_sub(linger));
+        let before = self.ripe_before(snapshot)?;
 
         // Scan only the buckets that this node coordinates.
         let me = snapshot.me;

@@ -634,6 +634,11 @@ impl Hints {
             return discard(HintDropReason::Purged).await;
         }
 
+        // A later owner does not inherit the seal of one bucket, and would accept the record.
+        if hint.kept.is_none() && Epoch(epoch) < replica.gc().sealed_for(place.partition, &place.stored) {
+            return Err(DeliveryError::Key("a GC round has ended since the key was read".into()));
+        }
+
         let flush = hint.owed && !env.buggify.breaks(bugs::REPLAY_SKIPS_FLUSH);
         let write = Write { target: target_of(&id, generation), record, epoch, flush, repair: true };
         let delivery = Delivery { inner: &self.inner, bundles, snapshot: &snapshot, target, place, id, write };

@@ -29,6 +29,7 @@ impl DataService {
         if !is_for_recovery && let Err(fenced) = self.pass_fences(snapshot, &found.id.bucket).await {
             return Reply::refused(RefusalCode::Layout, fenced.to_string());
         }
+        let key = found.place.stored.clone();
 
         // Order matters: take the epoch before reading the record, and the sealed epoch after.
         let epoch = self.node().replica.gc().epoch(partition).0;
@@ -62,7 +63,9 @@ impl DataService {
             Ok(DigestRead::Loaded(Some(record))) => (CopyStatus::Object, Some(record)),
         };
 
-        let sealed = self.node().replica.gc().sealed(partition).0;
+        // Recovery adopts the seal for the whole partition, so it must not get that of one bucket.
+        let gc = self.node().replica.gc();
+        let Epoch(sealed) = if is_for_recovery { gc.sealed(partition) } else { gc.sealed_for(partition, &key) };
         Reply::new(ReplyBody::Copy(ReadReply { held: stored.into(), record, epoch, sealed }))
     }
 

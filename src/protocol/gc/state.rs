@@ -219,13 +219,27 @@ impl GcState {
         &mut self,
         round: &GcRound,
         live: Option<u64>,
-        mut agrees: impl FnMut(&GcCandidate) -> bool,
+        agrees: impl FnMut(&GcCandidate) -> bool,
     ) -> Result<(), GcMarkError> {
         let id = round.id();
         if self.rounds.contains_key(&id) {
             return Ok(());
         }
 
+        self.raise_epoch(round, live, agrees)?;
+        let listed = round.candidates().iter().map(|listed| (listed.stored.clone(), listed.dots.clone())).collect();
+        self.rounds.insert(id, RoundRecord { stage: GcStage::Marked, listed, after: round.after().to_vec() });
+        Ok(())
+    }
+
+    /// Like [`Self::mark`], but keeps no record of the round.
+    pub(crate) fn raise_epoch(
+        &mut self,
+        round: &GcRound,
+        live: Option<u64>,
+        mut agrees: impl FnMut(&GcCandidate) -> bool,
+    ) -> Result<(), GcMarkError> {
+        let id = round.id();
         if live != Some(id.epoch.layout()) {
             return Err(GcMarkError::OtherLayout(id.epoch.layout()));
         }
@@ -242,9 +256,7 @@ impl GcState {
             return Err(GcMarkError::Differs(differs));
         }
 
-        let listed = round.candidates().iter().map(|listed| (listed.stored.clone(), listed.dots.clone())).collect();
         self.epoch = id.epoch;
-        self.rounds.insert(id, RoundRecord { stage: GcStage::Marked, listed, after: round.after().to_vec() });
         Ok(())
     }
 

@@ -14,6 +14,7 @@ macro_rules! ensure {
 }
 
 mod bootstrap;
+mod bucket_rounds;
 mod caches;
 mod checks;
 mod crashes;

@@ -66,7 +66,7 @@ pub(super) fn read_local(coordinator: &Coordinator, located: &ObjectRoute) -> Op
     // Order matters: take the epoch before reading the record, and the sealed epoch after.
     let epoch = replica.gc().epoch(place.partition);
     let (found, digest) = replica.read_cached_with_digest(place)?;
-    let epochs = GcEpochs { epoch, sealed: replica.gc().sealed(place.partition) };
+    let epochs = GcEpochs { epoch, sealed: replica.gc().sealed_for(place.partition, &place.stored) };
     let memory = coordinator.inner.read_memory.local.try_keep(&found)?;
 
     let was_read = found.is_ok();
@@ -91,7 +91,7 @@ pub(super) fn load_local(coordinator: &Coordinator, located: &ObjectRoute) -> Bo
             Err(error) => (Err(error), RecordPermit::default()),
         };
 
-        let epochs = GcEpochs { epoch, sealed: replica.gc().sealed(place.partition) };
+        let epochs = GcEpochs { epoch, sealed: replica.gc().sealed_for(place.partition, &place.stored) };
         let was_read = found.is_ok();
         let reply = reply_of_read(found, None);
         if was_read && matches!(reply, ReplicaReply::NoVote(_)) {

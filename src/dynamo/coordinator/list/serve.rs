@@ -9,7 +9,9 @@ use crate::dynamo::cluster::{LayoutSnapshot, WriteFences};
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::coordinator::validation::{check_generation, malformed_refusal, refusal_reply};
 use crate::dynamo::peers::Caller;
-use crate::dynamo::replica::{Listing, LocalIndexes, LocalListEntry, LocalListQuery, RangeQuery, ReplicaError};
+use crate::dynamo::replica::{
+    Listing, LocalIndexes, LocalListEntry, LocalListQuery, RangeQuery, ReplicaError, bucket_prefix,
+};
 use crate::platform::transport::messages::lists::{
     List, ListInRange, ListKeysReply, ListSavings, ListedKey, UnlistedPartition, WirePartitionEpochs,
 };
@@ -144,7 +146,10 @@ pub(super) async fn scan_local_keys(
         }
     }
 
-    read.iter_mut().for_each(|under| under.sealed = replica.gc().sealed(PartitionId(under.partition)).0);
+    for under in &mut read {
+        let partition = PartitionId(under.partition);
+        under.sealed = replica.gc().sealed_for(partition, &bucket_prefix(partition, &wanted.bucket)).0;
+    }
     let mut listed = listed_message(listing, unlisted, savings);
     read.retain(|under| listed.unable.iter().all(|unlisted| unlisted.partition != under.partition));
     listed.read = read;

@@ -50,7 +50,7 @@ impl Shard {
         self.check_writable()?;
         let ValueHintRequest { place, owner, record, epoch, sealed, rules, flush: _, since } = request;
         self.record_peer_epochs(place.partition, *sealed, Epoch::FIRST)?;
-        self.check_hint_epoch(place.partition, Epoch(*epoch))?;
+        self.check_hint_epoch(place, Epoch(*epoch))?;
         let incoming = decode_object(record.clone()).map_err(|error| ReplicaError::Malformed(error.to_string()))?;
 
         let slot = self.slot(work, *owner, &place.stored)?;
@@ -96,7 +96,7 @@ impl Shard {
         };
         let mut minted = self.assign_version(&object, write, Some(tenure), Stamp::default())?;
         // A write with no earlier hint contains no old data, so it can use the current epoch.
-        minted.epoch = known.map_or_else(|| self.hint_epoch(place.partition), |existing| Epoch(existing.epoch));
+        minted.epoch = known.map_or_else(|| self.hint_epoch(place), |existing| Epoch(existing.epoch));
         if minted.replayed {
             return Ok(minted);
         }

@@ -18,6 +18,7 @@
 //!
 //! The GC fields needed on every read are mirrored in atomics.
 
+mod bucket_round;
 mod candidates;
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,7 @@ use std::sync::{Arc, RwLockReadGuard};
 
 use bytes::Bytes;
 
+use self::bucket_round::BucketRounds;
 pub(crate) use self::candidates::GcCandidates;
 use super::class::bucket_prefix_of;
 use super::delete::BucketFn;
@@ -67,6 +69,7 @@ pub(in crate::dynamo::replica) struct GcStates {
     gained: RwLock<BTreeSet<PartitionId>>,
     /// Per partition: set if the last scan left no GC candidates and none was written since.
     no_candidates: Vec<AtomicBool>,
+    bucket_rounds: BucketRounds,
 }
 
 /// The parts of a partition's GC state that every read needs, accessible without a lock.
@@ -175,8 +178,9 @@ impl GcStates {
     }
 
     /// Rejects an incoming object that was read under too old a GC epoch.
-    fn check_read_epoch(&self, partition: PartitionId, read: Epoch, cause: MergeCause) -> Result<(), StaleEpochError> {
-        let sealed = self.sealed(partition);
+    fn check_read_epoch(&self, place: &Place, read: Epoch, cause: MergeCause) -> Result<(), StaleEpochError> {
+        let partition = place.partition;
+        let sealed = self.sealed(partition).max(self.bucket_rounds.of(&place.stored).sealed);
         if read < sealed {
             return Err(StaleEpochError { read, sealed });
         }
@@ -460,9 +464,9 @@ impl Gc<'_> {
     }
 
     /// Returns whether this store has no record of marking an epoch that another replica has sealed, which proves a
-    /// rollback.
+    /// rollback. An in-memory store has no older copy, and can have missed the round of a bucket that it did not own.
     pub(crate) fn missed_sealed_epoch(self, partition: PartitionId, sealed: Epoch) -> bool {
-        sealed > self.states.marked_epoch(partition)
+        sealed > self.states.marked_epoch(partition) && !self.replica.health().disk_space().is_memory()
     }
 
     /// Marks a partition as rolled back, excluding it from quorums until it is resynced from all other replicas.
@@ -665,8 +669,20 @@ impl Shard {
         self.check_writable()?;
         let before = self.gc_states.of(partition).unwrap_or_default();
         let mut gc_state = (*before).clone();
-        let Ok(listed) = gc_state.drop_round(id) else { return Ok(Err(NoSuchRound)) };
+        let Ok(listed) = gc_state.drop_round(id).cloned() else { return Ok(Err(NoSuchRound)) };
+        if gc_state == *before {
+            return Ok(Ok(0));
+        }
+        self.remove_dots(partition, &listed, gc_state).map(Ok)
+    }
 
+    /// Removes the `listed` dots in one batch with `gc_state`, and returns the number of keys changed.
+    fn remove_dots(
+        &self,
+        partition: PartitionId,
+        listed: &BTreeMap<Bytes, Vec<Dot>>,
+        gc_state: GcState,
+    ) -> Result<u64, ReplicaError> {
         let (mut loaded, mut floor): (BTreeMap<Bytes, Loaded>, Stamp) = Default::default();
         let mut dropped = 0;
         let mut retired = 0;
@@ -689,10 +705,6 @@ impl Shard {
             self.charge_space(entry.put(left, &place, class));
         }
 
-        if gc_state == *before {
-            return Ok(Ok(0));
-        }
-
         let floor = if self.env.buggify.breaks(bugs::DROP_KEEPS_WATERMARK) { Stamp::default() } else { floor };
         self.forget_requests(floor);
         let touched = loaded.values().filter(|entry| entry.is_dirty()).count() as u64;
@@ -705,7 +717,7 @@ impl Shard {
         self.identity.raise_gc_watermark(partition, floor);
         self.metrics.collect.dropped.inc_by(dropped);
         self.metrics.collect.retired.inc_by(retired);
-        Ok(Ok(touched))
+        Ok(touched)
     }
 
     /// Returns the GC epoch that labels this thread's reads of a partition.
@@ -714,9 +726,9 @@ impl Shard {
     }
 
     /// Returns the GC epoch for a write that this node versions as a fallback and stores only as a hint.
-    pub(in crate::dynamo::replica) fn hint_epoch(&self, partition: PartitionId) -> Epoch {
-        let drained = self.gc_states.of(partition).map_or(Epoch::FIRST, |gc_state| gc_state.drained());
-        self.gc_states.epoch(partition).max(drained)
+    pub(in crate::dynamo::replica) fn hint_epoch(&self, place: &Place) -> Epoch {
+        let drained = self.gc_states.of(place.partition).map_or(Epoch::FIRST, |gc_state| gc_state.drained());
+        self.gc_states.epoch(place.partition).max(drained).max(self.gc_states.bucket_rounds.of(&place.stored).drained)
     }
 
     pub(in crate::dynamo::replica) fn record_peer_epochs(
@@ -736,15 +748,16 @@ impl Shard {
     }
 
     /// Rejects a hint whose object was read under too old a GC epoch.
-    pub(in crate::dynamo::replica) fn check_hint_epoch(
-        &self,
-        partition: PartitionId,
-        read: Epoch,
-    ) -> Result<(), ReplicaError> {
+    pub(in crate::dynamo::replica) fn check_hint_epoch(&self, place: &Place, read: Epoch) -> Result<(), ReplicaError> {
         if self.env.buggify.breaks(bugs::ACCEPT_HINT_AFTER_DRAIN) {
             return Ok(());
         }
-        self.count_rejection(self.gc_states.of(partition).map_or(Ok(()), |gc_state| gc_state.check_new_hint(read)))
+        let drained = self.gc_states.bucket_rounds.of(&place.stored).drained;
+        if read < drained {
+            return self.count_rejection(Err(StaleEpochError { read, sealed: drained }));
+        }
+        let gc_state = self.gc_states.of(place.partition);
+        self.count_rejection(gc_state.map_or(Ok(()), |gc_state| gc_state.check_new_hint(read)))
     }
 
     /// Checks that this node may act as a fallback for a partition and add to an existing hint of epoch `kept`. Fails
@@ -780,7 +793,7 @@ impl Shard {
         incoming: Object,
     ) -> Result<(Object, bool), ReplicaError> {
         if !self.env.buggify.breaks(bugs::ACCEPT_SEALED_EPOCH) {
-            self.count_rejection(self.gc_states.check_read_epoch(place.partition, read, cause))?;
+            self.count_rejection(self.gc_states.check_read_epoch(place, read, cause))?;
         }
         Ok(self.gc_states.strip_collected(place, incoming, GcState::strip_incoming))
     }
