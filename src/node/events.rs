@@ -35,7 +35,7 @@ pub enum NodeEvent {
     DataLost,
     /// The loss was accepted, and all store buckets are open.
     DataLossAccepted,
-    /// This node has discarded its data, and joined its fleet again.
+    /// This node has joined its fleet again, with a new store.
     Rejoined,
     /// This node is one of the first members of its fleet, which started without buckets or data. Each of its streams reports
     /// this once, even if it is opened much later.

@@ -111,6 +111,8 @@ struct Inner {
     memory: Mutex<FleetMemory>,
     /// Whether this process has served writes that its new history may lack, and has yet to see the stores closed.
     must_mark_loss: AtomicBool,
+    /// Whether this member has seen a fleet that was founded separately, and so has none of its data.
+    has_met_other_fleet: AtomicBool,
     /// The history as of the last poll.
     followed: Mutex<Option<History>>,
     /// The cluster, if this store has joined it in its first layout.
@@ -141,6 +143,7 @@ impl Fleet {
             is_irremovable: AtomicBool::new(false),
             memory: Mutex::new(memory),
             must_mark_loss: AtomicBool::new(false),
+            has_met_other_fleet: AtomicBool::new(false),
             followed: Mutex::default(),
             founded: OnceLock::new(),
             written_names: WrittenNames::default(),
@@ -187,6 +190,15 @@ impl Fleet {
 
     pub(crate) fn written_names(&self) -> &WrittenNames {
         &self.inner.written_names
+    }
+
+    pub(crate) fn has_met_other_fleet(&self) -> bool {
+        self.inner.has_met_other_fleet.load(Ordering::Acquire)
+    }
+
+    /// Returns whether this process has served writes that the fleet may lack, and has yet to see the stores closed.
+    pub(crate) fn carries_loss(&self) -> bool {
+        self.inner.must_mark_loss.load(Ordering::Acquire)
     }
 
     /// Returns the state with which this process rejoins.

@@ -20,6 +20,7 @@ mod admission;
 mod alarm;
 pub(crate) mod clock_retry;
 mod floor;
+pub(crate) mod foreign;
 pub(crate) mod forward;
 pub(crate) mod forwarded;
 mod get;

@@ -106,8 +106,8 @@ pub(crate) fn warnings(node: &NodeState, layout: &Layout) -> Vec<HealthWarning> 
     let warning = |(bucket, members): (Bucket, Vec<&Member>)| HealthWarning {
         code: "stranded_keys".into(),
         text: format!(
-            "{bucket} cannot read some keys, because their member missed its creation or purge, or has hints from a \
-             rolled-back data directory; export them from {}, then discard them",
+            "{bucket} cannot read some keys, because their member missed its creation or purge, has hints from a \
+             rolled-back data directory, or comes from a second fleet; export them from {}, then discard them",
             Vec::from_iter(members.iter().map(|member| member.name.as_str())).join(", ")
         ),
         command: format!("quorate bucket stranded {}", quoted(bucket.as_str())),
@@ -132,7 +132,14 @@ fn may_have_more(node: &NodeState, member: &Member) -> bool {
 /// Fails if a running member would leave the cluster with stranded keys in the layout `next`.
 pub(crate) fn check_none_leave(node: &NodeState, newest: &Layout, next: &Layout) -> Result<(), Error> {
     let stays = |member: &Member| next.members().iter().any(|other| other.store == member.store && other.weight > 0);
-    let leaves = |member: &&Member| member.weight > 0 && !stays(member) && node.peers.up().is_up(member.store);
+    // A fleet's member passes them on when it leaves by itself.
+    let hands_over = |store| {
+        let fleet = node.fleet.as_ref();
+        fleet.is_some_and(|fleet| if store == node.store() { node.is_leaving.get() } else { fleet.is_leaving(store) })
+    };
+    let leaves = |member: &&Member| {
+        member.weight > 0 && !stays(member) && node.peers.up().is_up(member.store) && !hands_over(member.store)
+    };
     for (bucket, members) in holders(node, newest) {
         if let Some(member) = members.into_iter().find(leaves) {
             let detail = format!(

@@ -595,6 +595,11 @@ pub(super) struct Stores {
 }
 
 impl Stores {
+    /// Returns the in-memory store, which the caller must then erase.
+    pub(super) const fn take_in_memory(&mut self) -> Option<Arc<MemoryStorage>> {
+        self.in_memory.take()
+    }
+
     /// Erases the previous in-memory store, if any, and creates an empty one.
     pub(super) fn replace_in_memory(&mut self) -> Arc<dyn Storage> {
         let store = Arc::new(MemoryStorage::ephemeral(Arc::clone(&self.env.entropy)).with_limit(self.memory_limit));

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tracing::{debug, info, warn};
 
-use super::drain;
 use super::stop_error::HandOverError;
+use super::{drain, stranded_handover};
 use crate::dynamo::cluster::{Evacuation, Fleet, JoinState, LayoutSnapshot};
 use crate::kv::{Error, ErrorCode, ErrorReason};
 use crate::node::NodeServices;
@@ -150,6 +150,7 @@ impl<'a> Departure<'a> {
         let has_peers = node.layout_manager.newest().is_some_and(|layout| layout.members().len() > 1);
         if has_peers && let Some(fleet) = &node.fleet {
             join_all([Box::pin(fleet.survey()), node.env.clock.sleep(GATHER_TIME)]).await;
+            stranded_handover::hand_over(node).await;
         }
         this
     }

@@ -6,9 +6,10 @@ use std::time::Duration;
 use tracing::{error, warn};
 
 use super::builder::Stores;
+use super::former_store::FormerStores;
 use super::shutdown;
 use super::startup::{self, NodeParts};
-use crate::dynamo::cluster::JoinState;
+use crate::dynamo::cluster::{Fleet, JoinState};
 use crate::node::current::{CurrentServices, Slot};
 use crate::node::{Config, Node, NodeOptions, NodeServices, StartError};
 use crate::platform::env::{Bug, Env, Tasks};
@@ -23,11 +24,12 @@ pub(crate) struct Host {
     pub(crate) env: Env,
     /// The task that rejoins. It must end before a shutdown looks up the services to stop.
     pub(super) supervisor: Tasks,
+    pub(super) former_stores: FormerStores,
 }
 
 impl Host {
     pub(crate) fn new(env: &Env) -> Self {
-        Self { env: env.clone(), supervisor: env.tasks.child() }
+        Self { env: env.clone(), supervisor: env.tasks.child(), former_stores: FormerStores::default() }
     }
 }
 
@@ -35,7 +37,7 @@ impl Host {
 pub(super) fn supervise(node: &Node, mut stores: Stores) -> Node {
     let slot = Arc::new(Slot::new(Arc::clone(&node.services())));
     let handle = Node { inner: CurrentServices::Replaceable(Arc::clone(&slot)) };
-    let Host { env, supervisor } = node.host().clone();
+    let Host { env, supervisor, former_stores } = node.host().clone();
 
     supervisor.spawn(async move {
         loop {
@@ -43,11 +45,22 @@ pub(super) fn supervise(node: &Node, mut stores: Stores) -> Node {
             let services = slot.current.load_full();
             let Some(reason) = reason_to_rejoin(&services) else { continue };
 
-            warn!(why = reason, "discarding this node's data, and joining the fleet as a new member");
+            warn!(why = reason, "closing this node's store, and joining the fleet as a new member");
             shutdown::retire(&services).await;
+            if services.state.fleet.as_ref().is_some_and(Fleet::has_met_other_fleet)
+                && let Some(layout) = services.state.layout_manager.newest()
+                && let Some(storage) = stores.take_in_memory()
+            {
+                former_stores.add(storage, layout);
+            }
+
             let store = stores.replace_in_memory();
             match start_successor(&services, stores.wrap(store)) {
-                Ok(successor) => slot.current.store(Arc::clone(&successor.services())),
+                Ok(successor) => {
+                    let services = Arc::clone(&successor.services());
+                    services.state.env.tasks.spawn(former_stores.clone().merge_into(Arc::clone(&services.state)));
+                    slot.current.store(services);
+                }
                 Err(error) => return error!(%error, "cannot rejoin the fleet; restart this process"),
             }
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::stop_error::StopError;
+use super::stop_error::{HandOverError, StopError};
 use super::{drain, leave};
 use crate::node::state::NodeState;
 use crate::node::{Node, NodeServices};
@@ -21,7 +21,15 @@ pub(crate) async fn stop(handle: &Node, timeout: Duration) -> Result<(), StopErr
     let give_up = node.env.deadline_in(timeout);
     let must_leave = !node.env.tasks.is_cancelled() && !node.env.buggify.injects(Bug::StopWithoutLeaving);
     let left = match &node.fleet {
-        Some(fleet) if must_leave => Box::pin(leave::leave_fleet(services, fleet, timeout)).await,
+        Some(fleet) if must_leave => {
+            let merged = services.host.former_stores.finish(&node.env, timeout).await;
+            let left = Box::pin(leave::leave_fleet(services, fleet, give_up.left())).await;
+            let with_timeout = |error: HandOverError| HandOverError {
+                timed_out_after: error.timed_out_after.and(Some(timeout)),
+                ..error
+            };
+            merged.and(left.map_err(with_timeout))
+        }
         _ => Ok(()),
     };
 

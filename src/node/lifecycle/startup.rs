@@ -223,6 +223,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
 
     names::serve(&context);
     stranded::serve(&context);
+    super::stranded_handover::serve(&context, is_leaving.clone());
     survey::serve(&context);
     let worker_registry = WorkerRegistry::yielding(&context);
     let backups = repair::Backups::start(&context, &worker_registry);

@@ -1,8 +1,10 @@
 //! Two histories of one fleet, which wrong DNS answers create, become one again without hiding a loss.
 
-use quorate::Level;
+use quorate::kv::admin::BucketAdmin as _;
 use quorate::platform::env::unstable::{ADOPT_FOREIGN_REMOVAL, FORGET_LOSS, NO_MEET};
 use quorate::sim::net::CrashKind;
+use quorate::{Bucket, HandleError, Level};
+use serde_json::json;
 
 use super::checks::{
     accept_loss, check_caches, check_keys, check_stores_closed, check_unmarked, is_data_lost, write_keys,
@@ -118,14 +120,97 @@ fn two_founded_clusters_become_one_that_reports_the_loss() {
     assert_holds(Setup::default(), two_founded_clusters_meet);
 }
 
+/// Founds a fleet that sees no other, and writes to buckets of every mode. Only the key `both` is also the other fleet's.
+async fn found_apart(fleet: &Fleet, side: &str) -> Checked<(Vec<Instance>, Vec<String>)> {
+    let group = fleet.new_addresses(3);
+    fleet.dns.confine(&group);
+    let instances = fleet.start_all_at(&group, HOME).await;
+    fleet.until("the group founds a cluster", || is_one_cluster(&instances)).await?;
+
+    let open = |name| instances[0].node.open_bucket(name).unwrap();
+    let writes = async {
+        for mode in ["lww", "linearizable", "counter"] {
+            open(mode).ensure(json!({"mode": mode})).await?;
+        }
+        open("mixed").ensure(json!({"mode": if side == "first" { "lww" } else { "linearizable" }})).await?;
+        for name in ["store", "lww", "linearizable", "mixed"] {
+            for key in [side, "both", "deleted"] {
+                open(name).put(key, side.to_owned()).await?;
+            }
+            open(name).delete("deleted").await?;
+        }
+        open("counter").counters().increment("both", 5).await
+    };
+    Box::pin(writes).await.map_err(|error: HandleError| error.to_string())?;
+    let keys = write_keys(&instances[0], side, Level::Quorum).await?;
+    Ok((instances, keys))
+}
+
+#[test]
+fn fleet_that_gives_way_merges_its_data_into_the_other() {
+    assert_holds(Setup::default(), async |fleet| {
+        let (first, mut keys) = found_apart(fleet, "first").await?;
+        let (_, more) = found_apart(fleet, "second").await?;
+        keys.extend(more);
+        fleet.dns.repair();
+        fleet.settle().await?;
+        fleet.time.sleep(2 * SECOND).await;
+        accept_loss(fleet, &first[0]).await?;
+        check_keys(&first[0], &keys, Level::Quorum).await?;
+
+        let open = |name| first[0].node.open_bucket(name).unwrap();
+        for (name, both) in [("store", &["first", "second"][..]), ("lww", &["second"]), ("linearizable", &["first"])] {
+            for (key, expected) in
+                [("first", &["first"][..]), ("second", &["second"]), ("both", both), ("deleted", &[])]
+            {
+                let mut values = open(name).siblings(key).await.map_err(|error| error.to_string())?;
+                values.sort();
+                ensure!(values == expected, "{name}/{key} is {values:?}");
+            }
+        }
+        let sum = open("counter").counters().get("both").await;
+        ensure!(matches!(sum, Ok(Some(10))), "the counter is {sum:?}");
+
+        for (name, count) in [("linearizable", 1), ("mixed", 2), ("lww", 0)] {
+            let page = first[0].node.stranded_keys(Bucket::new(name).unwrap(), None, 5 * SECOND).await;
+            let keys = page.map_err(|error| error.to_string())?.keys;
+            ensure!(keys.len() == count, "{name} has the stranded keys {keys:?}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn members_that_stop_right_after_giving_way_first_merge_their_data() {
+    assert_holds(Setup::default(), async |fleet| {
+        let (first, _) = found_apart(fleet, "first").await?;
+        let (second, keys) = found_apart(fleet, "second").await?;
+        fleet.dns.repair();
+        let stop = async |instance: &Instance| {
+            let former = instance.store_id();
+            fleet.until("the member gives way", || instance.store_id() != former).await?;
+            fleet.stop(instance).await
+        };
+        futures_util::future::try_join_all(second.iter().map(stop)).await?;
+        fleet.settle().await?;
+        accept_loss(fleet, &first[0]).await?;
+        check_keys(&first[0], &keys, Level::Quorum).await?;
+
+        let page = first[0].node.stranded_keys(Bucket::new("mixed").unwrap(), None, 5 * SECOND).await;
+        let stranded = page.map_err(|error| error.to_string())?.keys;
+        ensure!(stranded.len() == 2, "the stranded keys are {stranded:?}");
+        Ok(())
+    });
+}
+
 #[test]
 fn two_clusters_stay_apart_without_the_meeting_rule() {
     assert_fails(Setup::with_bug(NO_MEET), "the fleet is one cluster", two_founded_clusters_meet);
 }
 
 #[test]
-fn loss_is_hidden_unless_the_rejoining_side_marks_it() {
-    assert_fails(Setup::with_bug(FORGET_LOSS), "hidden loss", two_founded_clusters_meet);
+fn stores_stay_open_unless_the_rejoining_side_marks_the_loss() {
+    assert_fails(Setup::with_bug(FORGET_LOSS), "the store is not closed", two_founded_clusters_meet);
 }
 
 /// All members crash just after a removed one has discarded its data. It founds a new cluster with their successors.

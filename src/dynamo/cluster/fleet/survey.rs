@@ -285,7 +285,11 @@ impl Fleet {
         history: &History,
         reports: &[&Report],
     ) -> Option<&'static str> {
-        let Inner { node, survey, options, joiners, .. } = &*self.inner;
+        let Inner { node, survey, options, joiners, has_met_other_fleet, .. } = &*self.inner;
+        // This comes first, because the rest of a fleet that is giving way can still remove this member.
+        if reports.iter().any(|report| report.history.is_some_and(|other| other.cluster != history.cluster)) {
+            has_met_other_fleet.store(true, Ordering::Release);
+        }
         if reports.iter().any(|report| report.has_removed_caller && !report.is_from_other_history(history)) {
             return Some("the other members have removed this node from the fleet");
         }

@@ -231,6 +231,11 @@ impl StrandedKeys<'_> {
         }
     }
 
+    /// Keeps the values of an object that another cluster has written.
+    pub(crate) async fn keep_foreign(self, id: ObjectId, object: &Object) -> Result<(), ReplicaError> {
+        self.keep_object(id, detach(object, 0, self.0.identity().clock().time().earliest())).await
+    }
+
     /// Keeps an object of any kind, if it has a value.
     pub(crate) async fn keep_object(self, id: ObjectId, mut object: Object) -> Result<(), ReplicaError> {
         if !object.is_live(self.0.identity().clock().time().earliest()) {
