@@ -586,6 +586,21 @@ impl Drop for Unclaimed {
     }
 }
 
+/// An in-memory store that is erased on drop. Handles of the old services can keep the store itself allocated.
+pub(super) struct TakenStore(Arc<MemoryStorage>);
+
+impl TakenStore {
+    pub(super) fn contents(&self) -> &dyn Storage {
+        &*self.0
+    }
+}
+
+impl Drop for TakenStore {
+    fn drop(&mut self) {
+        self.0.erase();
+    }
+}
+
 /// The factory of a node's stores. A fleet's member needs a new one for each rejoin.
 pub(super) struct Stores {
     env: Env,
@@ -595,9 +610,9 @@ pub(super) struct Stores {
 }
 
 impl Stores {
-    /// Returns the in-memory store, which the caller must then erase.
-    pub(super) const fn take_in_memory(&mut self) -> Option<Arc<MemoryStorage>> {
-        self.in_memory.take()
+    /// Keeps the in-memory store from being erased with its replacement.
+    pub(super) fn take_in_memory(&mut self) -> Option<TakenStore> {
+        self.in_memory.take().map(TakenStore)
     }
 
     /// Erases the previous in-memory store, if any, and creates an empty one.

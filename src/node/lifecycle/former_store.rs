@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tracing::{debug, info};
 
+use super::builder::TakenStore;
 use super::stop_error::HandOverError;
 use crate::dynamo::cluster::JoinState;
 use crate::dynamo::coordinator::foreign::ForeignMergeError;
@@ -17,8 +18,7 @@ use crate::dynamo::replica::{ReplicaError, name_of};
 use crate::node::state::NodeState;
 use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
-use crate::platform::storage::memory::MemoryStorage;
-use crate::platform::storage::{Batch, Durability, Keyspace, Storage as _};
+use crate::platform::storage::{Batch, Durability, Keyspace};
 use crate::protocol::ring::Layout;
 use crate::protocol::types::sync::Mutex;
 
@@ -29,15 +29,8 @@ const PAGE_BYTES: usize = 1 << 20;
 
 /// A closed store, and the layout that describes its buckets.
 struct FormerStore {
-    storage: Arc<MemoryStorage>,
+    storage: TakenStore,
     layout: Layout,
-}
-
-impl Drop for FormerStore {
-    fn drop(&mut self) {
-        // Handles of the old services can keep the store itself allocated.
-        self.storage.erase();
-    }
 }
 
 /// The stores that this process has yet to merge. They outlast a further rejoin. Clones share state.
@@ -45,7 +38,7 @@ impl Drop for FormerStore {
 pub(super) struct FormerStores(Arc<Mutex<VecDeque<Arc<FormerStore>>>>);
 
 impl FormerStores {
-    pub(super) fn add(&self, storage: Arc<MemoryStorage>, layout: Layout) {
+    pub(super) fn add(&self, storage: TakenStore, layout: Layout) {
         self.0.lock().push_back(Arc::new(FormerStore { storage, layout }));
     }
 
@@ -103,7 +96,7 @@ impl FormerStore {
         let mut objects = Vec::new();
         let mut batch = Batch::new();
         let mut bytes = 0;
-        for entry in self.storage.scan(Keyspace::Objects, Unbounded, Unbounded).take(PAGE_KEYS) {
+        for entry in self.storage.contents().scan(Keyspace::Objects, Unbounded, Unbounded).take(PAGE_KEYS) {
             let (stored, record) = entry.map_err(ReplicaError::from)?;
             bytes += record.len();
             let current = name_of(&stored).filter(|(id, own)| *own == self.layout.settings(&id.bucket).generation);
@@ -123,7 +116,7 @@ impl FormerStore {
         }
         join_all(merges).await.into_iter().collect::<Result<(), _>>()?;
 
-        self.storage.commit(batch, Durability::Os).map_err(ReplicaError::from)?;
+        self.storage.contents().commit(batch, Durability::Os).map_err(ReplicaError::from)?;
         Ok(true)
     }
 }
