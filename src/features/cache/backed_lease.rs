@@ -44,7 +44,11 @@ impl Cache {
     ) -> Result<CacheRead, Error> {
         let target = Target::new(bucket, key);
         let is_result = |entry: &Entry| {
-            entry.record.absence_in_store().is_none() && !self.must_bypass(bucket, key, entry, options.floor.as_ref())
+            // Above a level of one, the store has just shown that a copy of its value is outdated.
+            let may_serve = options.r.is_one() || entry.record.absence_behind_load().is_some();
+            may_serve
+                && entry.record.absence_in_store().is_none()
+                && !self.must_bypass(bucket, key, entry, options.floor.as_ref())
         };
         let serve =
             |entry: &Entry| self.answer(bucket, target.partition, CacheOutcome::Hit, Some(entry), self.env.clock.now());

@@ -308,7 +308,7 @@ impl<C> BucketHandle<C> {
         tokio::task::coop::consume_budget().await;
         match self.readable_near_cache() {
             Some(near) => near.hit(&self.bucket, key.as_bytes()),
-            None if self.skips_local_hits => None,
+            None if self.skips_local_hits || self.overrides.r.is_some_and(|r| !r.is_one()) => None,
             None => self.kv.as_cache()?.local_hit(&self.bucket, key.as_bytes()),
         }
     }

@@ -44,6 +44,7 @@ impl<C: Codec> BucketHandle<C> {
         key: &str,
         merge: impl FnOnce(KeyEntry<C::Item>) -> C::Item + Clone,
     ) -> Result<C::Item, HandleError> {
+        self.reject_idempotency_key("update")?;
         let id = self.id(key)?;
         let mut conflicts = 0;
         loop {
