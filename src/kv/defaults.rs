@@ -84,7 +84,8 @@ impl BucketDefaults {
             }
             BlindWrites::Reject => true,
         };
-        let r = if is_cache { Level::One } else { rules.r };
+        // In a cache with a source, `r` is the level of a load.
+        let r = if load_timeout.is_zero() { rules.r } else { Level::One };
         let is_store = kind.is_some() && !is_cache;
         let replaces_only_seen =
             !is_cache && !matches!(kind, Some(BucketKind::LastWriteWins | BucketKind::Linearizable));

@@ -156,6 +156,10 @@ async fn assert_caches(servers: &[Server], root: &Path, ignored: &[&str]) {
         let mut released: Map<String, Value> = serde_json::from_slice(&file).unwrap();
         released.retain(|name, _| !ignored.contains(&name.as_str()));
         assert_eq!(released["role"], "cache");
+        if released.get("backing").is_none_or(Value::is_null) {
+            // Release 0.8.0 reports a level that it ignores.
+            released.insert("r".into(), "one".into());
+        }
         for server in servers {
             let mut settings = bucket_settings(server, bucket).await;
             settings.retain(|name, _| released.contains_key(name));

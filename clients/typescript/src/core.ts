@@ -54,7 +54,8 @@ export function decodeSettings({ body }: Reply): Settings {
   const { r, w, mode, role, blind_writes: policy, max_clock_drift: drift } = view;
   const addsSibling = policy === 'sibling' && mode === 'siblings';
   return {
-    r: role === 'cache' ? 'one' : (required('r', r) as Level),
+    // In a cache with a source, `r` is the level of a load.
+    r: view.backing || view.origin ? 'one' : (required('r', r) as Level),
     w: required('w', w) as Level,
     sloppy: !!view.sloppy,
     needsContext: role !== 'cache' && (addsSibling || policy === 'reject'),

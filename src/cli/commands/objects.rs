@@ -78,7 +78,8 @@ async fn write(
             if seen.siblings.len() > 1 {
                 return Err(siblings_failure(&id, &seen, verb));
             }
-            if request.is_delete() && seen.siblings.is_empty() {
+            // Another region of a cache, or a running load, may still have a value.
+            if request.is_delete() && seen.siblings.is_empty() && read.status.is_none() {
                 return Err(not_found(&id));
             }
             floor = request.keep_ttl.then_some(seen.floor);

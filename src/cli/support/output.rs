@@ -119,6 +119,9 @@ impl Failure {
             _ if error.reason() == Some(ErrorReason::DataLost) => {
                 "check that the missing members have stopped, then run `quorate layout accept-data-loss`"
             }
+            _ if error.reason() == Some(ErrorReason::IncompleteListing) => {
+                "`quorate status` shows which nodes are down; `--allow-gaps` lists what the others have"
+            }
             _ if error.is_origin_failure() => "check the origin; `quorate bucket show BUCKET` shows its URL and limits",
             _ if error.reason() == Some(ErrorReason::ProxySizeLimit) => {
                 "raise the proxy's limit, or give a node's own address with --endpoint"

@@ -136,6 +136,25 @@ impl Program {
         lookup(args).is_ok_and(|command| matches!(command.name, "set" | "setex" | "psetex") && command.is_plain(args))
     }
 
+    /// Returns whether each command that writes only adds to a number or changes an expiry.
+    pub(crate) fn only_counts_or_touches(&self) -> bool {
+        let mut commands = self.commands.iter().filter_map(|args| find(args.first()?));
+        commands.all(|command| match command.name {
+            "incr" | "incrby" | "incrbyfloat" | "decr" | "decrby" | "hincrby" | "hincrbyfloat" => true,
+            "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" | "getex" => true,
+            _ => matches!(command.access, Access::None | Access::Read),
+        })
+    }
+
+    /// Returns the keys that the commands delete by name, whether or not they have a value.
+    pub(crate) fn deleted_keys(&self) -> impl Iterator<Item = &Bytes> {
+        let deleted = |args| {
+            let command = lookup(args).ok().filter(|command| matches!(command.name, "del" | "unlink" | "getdel"))?;
+            command.keys(args).ok()
+        };
+        self.commands.iter().map(Vec::as_slice).filter_map(deleted).flatten()
+    }
+
     /// Computes the change and the output. `current` is the unexpired value of the first key that a command declares.
     pub(crate) fn run(
         &self,

@@ -281,9 +281,13 @@ impl Cache {
             Ok((Change::Keep, output)) => {
                 let entry = if operation.returns_entry(version) { current.clone() } else { None };
                 // Otherwise the entry of a former owner could arrive, and undo a delete that has found nothing.
-                let needs_marker = stored.is_none() && self.handoff.is_expected(&target.bucket) && may_write(operation);
-                let delivery = if needs_marker {
-                    let version = self.contacts.tick();
+                let may_be_undone =
+                    stored.is_none() && self.handoff.is_expected(&target.bucket) && may_write(operation);
+                // A delete that has found nothing must still revoke a running load, and invalidate the other regions.
+                let is_delete =
+                    matches!(&operation.action, Action::Redis(program) if program.deleted_keys().next().is_some());
+                let delivery = if may_be_undone || is_delete && current.is_none() {
+                    let version = self.contacts.tick().max(record.version.saturating_add(1));
                     let marker = CacheRecord {
                         version,
                         written: version,
@@ -299,7 +303,13 @@ impl Cache {
             }
             Err(rejection) => return Ok((unchanged(Err(rejection)), None)),
         };
-        let version = self.contacts.tick().max(record.version.saturating_add(1));
+
+        // A result that stays in its region ranks just after the value that it has read. Another region's write then
+        // supersedes it, however often the key was touched or incremented meanwhile.
+        let stays = entry.is_some() && sharing.iter().chain([&operation]).all(|one| reach_of(one) == Reach::ThisRegion);
+        let next = record.version.saturating_add(1);
+        let version = if stays && current.is_some() { next } else { self.contacts.tick().max(next) };
+
         let earlier = record.requests.iter().copied().filter(|id| *id != NO_REQUEST);
         let others = sharing.iter().filter_map(|other| request_hash(other)).chain(earlier);
         let requests = std::iter::once(request.unwrap_or(NO_REQUEST)).chain(others).take(MAX_REQUESTS).collect();
@@ -307,7 +317,8 @@ impl Cache {
         let change = CacheRecord { version, written: version, base, requests, ..value };
         self.table.check_size(target, &change)?;
 
-        let delivery = self.deliver(target, &change, reach_of(operation).owners(target), timeout);
+        let reach = if stays { Reach::ThisRegion } else { Reach::AllRegions };
+        let delivery = self.deliver(target, &change, reach.owners(target), timeout);
         Ok((result_of(Ok(output), &change, entry.as_ref()), Some(delivery)))
     }
 }
@@ -326,11 +337,11 @@ fn is_collection(record: &CacheRecord) -> bool {
 }
 
 /// Each region counts and renews for itself. An invalidation would reset the other regions' counters, and end their sessions.
-const fn reach_of(operation: &Operation) -> Reach {
-    if matches!(operation.action, Action::Increment(..) | Action::Touch(_)) {
-        Reach::ThisRegion
-    } else {
-        Reach::AllRegions
+fn reach_of(operation: &Operation) -> Reach {
+    match &operation.action {
+        Action::Increment(..) | Action::Touch(_) => Reach::ThisRegion,
+        Action::Redis(program) if program.only_counts_or_touches() => Reach::ThisRegion,
+        _ => Reach::AllRegions,
     }
 }
 

@@ -12,6 +12,7 @@ use crate::kv::Counted;
 use crate::kv::admin::CacheSettings;
 use crate::kv::millis;
 use crate::platform::env::Entropy;
+use crate::protocol::quorum::Level;
 use crate::protocol::ring::change::has_same_owners;
 use crate::protocol::ring::{BucketSettings, Layout};
 use crate::protocol::types::{Bucket, Key, Mono, PartitionId, StoreId, Token};
@@ -36,6 +37,8 @@ pub(crate) struct CacheBucket {
     /// Prefix of the bucket's keys in memory. A purge or a new source changes it, which hides all earlier entries.
     pub(super) namespace: u64,
     pub(crate) ttl: Duration,
+    /// Whether the default read level is one, so that a local copy may answer a read that names none.
+    pub(super) reads_one: bool,
     /// This node's region in the newest layout.
     pub(crate) region: String,
     pub(super) moves: Moves,
@@ -60,14 +63,16 @@ impl CacheBucket {
             Some(_) => Source::Callers,
             None => Source::Unknown,
         };
+        let values = gossiped.map(|gossiped| gossiped.values()).unwrap_or_default();
         let moves = Moves::unknown(snapshot.newest());
         Self {
+            reads_one: source != Source::Callers || values.r.is_none_or(Level::is_one),
             backing_moves: moves.clone(),
             moves,
             first_seen: now,
             name: name.clone(),
             namespace: namespace(name, &source, snapshot.newest()),
-            ttl: gossiped.and_then(|gossiped| gossiped.values().ttl).unwrap_or(DEFAULT_TTL),
+            ttl: values.ttl.unwrap_or(DEFAULT_TTL),
             settings: settings.unwrap_or_default(),
             source,
             placement,

@@ -128,7 +128,8 @@ impl CacheRecord {
     pub(crate) fn to_marker(&self) -> Self {
         let backing = self.backing.clone();
         let requests = self.requests.clone();
-        Self { backing, version: self.version, written: self.written, requests, ..Self::default() }
+        let Self { version, written, written_at, .. } = *self;
+        Self { backing, version, written, written_at, requests, ..Self::default() }
     }
 }
 

@@ -30,7 +30,9 @@ impl Cache {
 
     /// Returns the bytes of a fresh local value, if its content type is `accepted`.
     pub(crate) fn local_value(&self, bucket: &Bucket, key: &[u8], accepted: fn(Option<&str>) -> bool) -> Option<Bytes> {
-        let entry = self.fresh_entry(self.catalog().buckets.get(bucket)?, key, self.env.clock.now())?;
+        let catalog = self.catalog();
+        let bucket = catalog.buckets.get(bucket).filter(|bucket| bucket.reads_one)?;
+        let entry = self.fresh_entry(bucket, key, self.env.clock.now())?;
         if !accepted(entry.record.content_type.as_deref()) {
             return None;
         }

@@ -123,6 +123,24 @@ impl Cache {
         let receipt = self.receive(&target, change.clone(), &message.missed_by, from);
         let is_kept = receipt != Receipt::NotKept && is_same_bucket;
 
+        // The marker may have removed a newer entry here, and the other owners must not keep a later state of that.
+        if from == ChangeFrom::OtherRegion
+            && target.bucket.backing().is_none()
+            && let Some(entry) = self.table.peek(&target)
+            && entry.record.version > change.version
+            && entry.record.written == change.written
+            && entry.record.is_marker()
+        {
+            let others = self.local_owners(&target).filter(|owner| *owner != self.me);
+            // It has a base, so that it does not count as a write that an operation has overtaken.
+            self.deliver(
+                &target,
+                &CacheRecord { base: entry.record.version, ..entry.record.clone() },
+                others,
+                PEER_TIMEOUT,
+            );
+        }
+
         // The sender may have new owners, to which this node must pass on the changes of senders that are behind.
         self.layouts.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
         let has_moved = target.bucket.moves.of(target.partition) > caller.newest_layout;

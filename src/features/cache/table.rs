@@ -323,7 +323,9 @@ impl Table {
     /// Applies a write in a bucket without a backing bucket.
     pub(super) fn apply(&self, target: &Target, mut change: CacheRecord, from: ChangeFrom, now: Mono) -> Receipt {
         let mut stripe = self.lock(target);
-        let validated = change.version;
+        // The version of an operation's result can be much older than the entry that it has read.
+        let known = self.peek(target).filter(|_| change.base != 0).map_or(0, |entry| entry.validated());
+        let validated = change.version.max(known);
         if from == ChangeFrom::OtherRegion
             && let Some(entry) = self.peek(target)
         {

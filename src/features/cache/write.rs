@@ -121,9 +121,10 @@ impl Cache {
     ) -> bool {
         let now = self.peers.clock().now().estimate();
         let full = records.into_iter().filter(|record| record.requests.len() >= MAX_REQUESTS);
-        // Versions are readings of a clock in microseconds, which all nodes follow.
+        // Versions are readings of a clock in microseconds, which all nodes follow. Those of touches and increments lag.
         let age_ms = |written: u64| self.contacts.tick().saturating_sub(written) / 1000;
-        let evicted_until = full.map(|record| Wall(now.0.saturating_sub(age_ms(record.written)))).max();
+        let evicted_until =
+            full.map(|record| Wall(now.0.saturating_sub(age_ms(record.written)).max(record.written_at))).max();
         first.may_be_forgotten(now, Duration::from_millis(KEEP_FOR_RELOAD_MS), evicted_until)
     }
 

@@ -8,6 +8,7 @@ use crate::kv::defaults::parse_spec;
 use crate::kv::ensure::Settings;
 use crate::kv::{BucketDefaults, Error};
 use crate::protocol::causality::{DriftRule, MergeRules};
+use crate::protocol::quorum::Level;
 use crate::protocol::ring::grouping::Delimiter;
 use crate::protocol::ring::{BucketKind, BucketSettings, Index};
 use crate::protocol::types::{Bucket, ObjectId};
@@ -99,7 +100,8 @@ impl MockBuckets {
         let (settings, values) = self.settings(bucket);
         let defaults = BucketDefaults::of(&BucketView::new(bucket, &settings, &values, &BucketRules::BUILT_IN), None)?;
         let load_timeout = if self.backing.contains_key(bucket) { LOAD_TIMEOUT } else { Duration::ZERO };
-        let defaults = BucketDefaults { load_timeout, ..defaults };
+        let r = if settings.kind().is_cache() { Level::One } else { defaults.r };
+        let defaults = BucketDefaults { r, load_timeout, ..defaults };
         Ok(match settings.kind() {
             BucketKind::Linearizable => {
                 BucketDefaults { max_clock_drift: Some(DriftRule::default().max_clock_drift), ..defaults }

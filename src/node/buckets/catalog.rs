@@ -175,14 +175,15 @@ impl Catalog {
         }
     }
 
-    /// Fills in a cache bucket's unset values: the default TTL, and its backing bucket's levels and value limit.
+    /// Fills in a cache bucket's unset values: the default TTL, and its backing bucket's levels and value limit. Without one,
+    /// reads need one copy.
     fn with_cache_defaults(&self, bucket: &Bucket, own: BucketValues) -> BucketValues {
         let Some(cache) = self.node.cache.bucket(bucket) else { return own };
         let values_of = |backing| self.node.buckets.values(backing, cache.layout().settings(backing).gossip_id());
         let backing = cache.backing().map(values_of).unwrap_or_default();
         BucketValues {
             ttl: own.ttl.or(Some(DEFAULT_TTL)),
-            r: own.r.or(backing.r),
+            r: own.r.or(backing.r).or(cache.backing().is_none().then_some(Level::One)),
             w: own.w.or(backing.w),
             sloppy: own.sloppy.or(backing.sloppy),
             max_value: own.max_value.or(backing.max_value),

@@ -8,7 +8,7 @@ use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tracing::{debug, info};
+use tracing::{info, warn};
 
 use super::builder::TakenStore;
 use super::stop_error::HandOverError;
@@ -23,6 +23,8 @@ use crate::protocol::ring::Layout;
 use crate::protocol::types::sync::Mutex;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A few failures are normal while the other members join.
+const FAILURES_PER_WARNING: u32 = 100;
 /// Limits of the objects that are in flight together.
 const PAGE_KEYS: usize = 128;
 const PAGE_BYTES: usize = 1 << 20;
@@ -44,6 +46,7 @@ impl FormerStores {
 
     /// Merges the stores into the fleet that `node` joins.
     pub(super) async fn merge_into(self, node: Arc<NodeState>) {
+        let mut failures = 0_u32;
         loop {
             let Some(store) = self.0.lock().front().cloned() else { return };
             let Some(joined) = closed_layout(&node) else {
@@ -63,7 +66,10 @@ impl FormerStores {
                     self.0.lock().pop_front();
                 }
                 Err(error) => {
-                    debug!(%error, "cannot merge the data of this node's former fleet now; will retry");
+                    failures = failures.wrapping_add(1);
+                    if failures.is_multiple_of(FAILURES_PER_WARNING) {
+                        warn!(%error, "cannot merge the data of this node's former fleet now; will retry");
+                    }
                     node.env.clock.sleep(POLL_INTERVAL).await;
                 }
             }

@@ -321,7 +321,7 @@ const TOMBSTONES: FieldSpec = field(
 const META: FieldSpec = field(
     "Quorate-Meta-Note",
     ValueFormat::Text,
-    "user metadata stored with the value, under any name after `Quorate-Meta-`; 2 KiB in total",
+    "user metadata stored with the value, under any name after `Quorate-Meta-` but `quorate-overwrite`; 2 KiB in total",
 );
 const METADATA: FieldSpec = field(
     "Quorate-Metadata",

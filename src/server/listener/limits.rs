@@ -42,12 +42,13 @@ impl RequestLimits {
         Self { r, w, sloppy, max_value: usize::try_from(max_value).unwrap_or(usize::MAX), ..self }
     }
 
-    /// Like [`Self::for_bucket`], for a read of one key. A cache answers that from one node, and may need time to load the key.
+    /// Like [`Self::for_bucket`], for a read of one key. In a cache with a source, `r` is the level of a load, which
+    /// takes time too.
     pub(crate) fn for_read(self, node: &dyn NodeView, bucket: &Bucket) -> Self {
         let limits = self.for_bucket(node, bucket);
         match node.bucket_admin().and_then(|admin| admin.load_timeout(bucket)) {
+            None | Some(Duration::ZERO) => limits,
             Some(load_timeout) => Self { r: Level::One, timeout: self.timeout + load_timeout, ..limits },
-            None => limits,
         }
     }
 }

@@ -95,7 +95,9 @@ async fn join_and_node_failures_cause_misses_but_no_errors() {
     for node in nodes.drain(1..) {
         node.crash().await;
     }
-    join_all(keys.iter().map(|key| put(&first, key, "v"))).await;
+    let puts =
+        keys.iter().map(|key| first.put(key.clone(), "v".into(), WriteOptions { w: quorate::Level::Any, ..writing() }));
+    futures_util::future::try_join_all(puts).await.unwrap();
     assert!((1..keys.len()).contains(&hits().await));
     stop(nodes).await;
 }

@@ -48,7 +48,8 @@ async fn increment(mut client: Connection, number: usize) -> Replies {
                 Ok(reply) if reply.trim_matches(['[', ']']).parse::<usize>().is_ok() => replies.applied += 1,
                 Ok(reply) if reply.starts_with("-UNKNOWN") => replies.unknown += 1,
                 // Not `TRYAGAIN`, after which a client may repeat the pipeline's earlier increments.
-                Ok(reply) if reply.starts_with("-ERR this command was not applied") => {}
+                Ok(reply)
+                    if reply.starts_with("-ERR this command was not applied") || reply.starts_with("-EXECABORT") => {}
                 Ok(reply) => assert!(reply == "OK" || reply == "QUEUED", "{reply}"),
                 Err(error) => {
                     assert_eq!(error.kind(), std::io::ErrorKind::UnexpectedEof);

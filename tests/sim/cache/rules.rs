@@ -337,6 +337,21 @@ fn read_at_a_quorum_sees_a_write_at_a_quorum_or_fails() {
     });
 }
 
+#[test]
+fn reads_use_the_level_of_their_bucket() {
+    sim(1, |time| async move {
+        let world = World::with_cache(time, Topology::FourNodes, None, json!({"r": "quorum"})).await;
+        let [a, ..] = world.by_ownership("cache");
+        let cache = world.cluster.node(a).unwrap().open_bucket("cache").unwrap();
+        cache.put("k", "old").await.unwrap();
+        assert_eq!(cache.get("k").await.unwrap().unwrap(), "old");
+
+        world.isolate(&[a]).await;
+        cache.get("k").await.unwrap_err();
+        assert_eq!(cache.read_level(Level::One).get("k").await.unwrap().unwrap(), "old");
+    });
+}
+
 async fn replaced_value_is_not_served_stale(time: SimTime, bug: Bug) -> bool {
     let world = World::with_cache(time, Topology::FourNodes, bug, json!({"ttl": "1s", "stale_if_error": "1h"})).await;
     let [a, b, ..] = world.by_ownership("cache");

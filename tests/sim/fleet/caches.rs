@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use quorate::kv::ListOptions;
 use quorate::sim::net::{CrashKind, Link};
-use quorate::{Bucket, Kv as _};
+use quorate::{Bucket, Kv as _, Level};
 use serde_json::json;
 
 use super::checks::{check_caches, is_unavailable};
@@ -63,7 +63,7 @@ fn entry_whose_owner_has_missed_a_delete_is_not_handed_off() {
         fleet.isolate(&instances[3..]);
         fleet.time.sleep(2 * SECOND).await;
         for key in 0..KEYS / 2 {
-            cache.delete(&key.to_string()).await.map_err(|error| error.to_string())?;
+            cache.write_level(Level::Any).delete(&key.to_string()).await.map_err(|error| error.to_string())?;
         }
         fleet.heal();
         fleet.stop(&instances[3]).await?;
@@ -181,8 +181,9 @@ fn result_of_a_slow_loader_is_cached_unless_the_key_was_written_meanwhile() {
     });
 }
 
+/// Deletes at a level that needs no owner, so that a member which is cut off succeeds.
 async fn delete_all(instance: &Instance) -> Checked {
-    let deletes = (0..KEYS).map(async |key| instance.cache.delete(&key.to_string()).await);
+    let deletes = (0..KEYS).map(async |key| instance.cache.write_level(Level::Any).delete(&key.to_string()).await);
     futures_util::future::try_join_all(deletes).await.map(drop).map_err(|error| error.to_string())
 }
 
@@ -268,20 +269,20 @@ fn members_that_the_others_cannot_remove_keep_writing_to_their_caches() {
     assert_holds(Setup::default(), async |fleet| {
         let instances = fleet.found_regions(&[(HOME, 3), ("us", 2)]).await?;
         let (home, remote) = instances.split_at(3);
-        let keep_writing = async || {
+        let keep_writing = async |w| {
             for _ in 0..30 {
-                remote[0].cache.put("key", "value").await.map_err(|error| error.to_string())?;
+                remote[0].cache.write_level(w).put("key", "value").await.map_err(|error| error.to_string())?;
                 fleet.time.sleep(SECOND / 2).await;
             }
             Checked::Ok(())
         };
 
         fleet.isolate(remote);
-        keep_writing().await?;
+        keep_writing(Level::Quorum).await?;
         fleet.heal();
         fleet.settle().await?;
         fleet.crash(&[home, &remote[1..]].concat(), CrashKind::Killed).await;
-        keep_writing().await
+        keep_writing(Level::Any).await
     });
 }
 

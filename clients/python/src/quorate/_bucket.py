@@ -61,7 +61,8 @@ class Settings:
         drift = wire.parse_duration(drift) if body["mode"] == "linearizable" else None
         is_cache = body["role"] == "cache"
         negative_ttl = min(wire.parse_duration(body.get(name) or "") for name in ("negative_ttl", "ttl"))
-        r = "one" if is_cache else body["r"]
+        # In a cache with a source, `r` is the level of a load.
+        r = "one" if body.get("backing") or body.get("origin") else body["r"]
         return cls(
             r=r,
             w=body["w"],

@@ -168,10 +168,10 @@ fn store_settings(view: &BucketView) -> Vec<(&'static str, String)> {
 fn cache_settings(view: &BucketView, cache: &CacheView) -> Vec<(&'static str, String)> {
     let mut lines = vec![("role", view.role.clone())];
     lines.extend(cache.origin.clone().map(|origin| ("origin", origin)));
-    if let Some(backing) = &cache.backing {
-        lines.extend([("backing", backing.clone()), ("r", view.r.clone()), ("w", view.w.clone())]);
-    }
+    lines.extend(cache.backing.clone().map(|backing| ("backing", backing)));
     lines.extend([
+        ("r", view.r.clone()),
+        ("w", view.w.clone()),
         ("n", view.n.to_string()),
         ("regions", counts(&view.regions)),
         ("ttl", view.ttl.clone().unwrap_or_default()),
