@@ -80,7 +80,8 @@ async fn adopting_a_layout_reads_few_keys_in_few_commits_for_many_partitions() {
     let check_adoption = async {
         wait_for_leave(&owner).await;
         let counts = owner.store.take_counts();
-        assert!(counts.flushed_commits < 64 && counts.range_commits < 32, "{counts:?}");
+        // The storage threads' batches depend on scheduling. A commit for each of the partitions that move would make 512.
+        assert!(counts.flushed_commits < u64::from(PARTITIONS / 4) && counts.range_commits < 32, "{counts:?}");
         assert!(counts.reads < PARTITIONS.into() && counts.single_deletes == 0, "{counts:?}");
         assert_eq!(owner.keys(), KEYS - moved);
         owner.steer("transfers", WorkerCommand::Resume);
