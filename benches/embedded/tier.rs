@@ -76,7 +76,8 @@ async fn measure(rounds: usize) -> Result<Vec<Row>> {
     }
     // A new cache bucket resets near caches until all members have exchanged their status.
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let mut rows = vec![workload.against_moka(&nodes[0]).await?, workload.against_redis(&cache, &mut redis).await?];
+    let mut rows = workload.against_moka(&nodes[0], &cache).await?;
+    rows.push(workload.against_redis(&cache, &mut redis).await?);
     rows.extend(workload.across_wan(&nodes).await?);
     try_join_all(nodes.iter().map(Node::shutdown)).await?;
     Ok(rows)
@@ -89,13 +90,18 @@ struct Workload {
 }
 
 impl Workload {
-    async fn against_moka(&self, node: &Node) -> Result<Row> {
+    async fn against_moka(&self, node: &Node, cache: &BucketHandle) -> Result<Vec<Row>> {
         let near = NearCache::new(node.clone(), CACHE_BYTES, Duration::from_secs(600));
         let moka = moka::sync::Cache::new(CACHE_BYTES);
         self.keys.iter().for_each(|key| moka.insert(key.clone(), self.value.clone()));
         let times = self.compare(&near.open_bucket("cache")?, |key| Ok(moka.get(key))).await?;
         assert_eq!(near.stats().misses, KEYS as u64, "only the warm-up may miss");
-        Ok(Row { name: "Near-cache hit", baseline: "moka lookup", times, max_ratio: 2.0 })
+
+        let embedded = self.compare(cache, |key| Ok(moka.get(key))).await?;
+        Ok(vec![
+            Row { name: "Near-cache hit", baseline: "moka lookup", times, max_ratio: 2.0 },
+            Row { name: "Embedded cache hit", baseline: "moka lookup", times: embedded, max_ratio: 1.3 },
+        ])
     }
 
     async fn against_redis(&self, cache: &BucketHandle, redis: &mut Redis) -> Result<Row> {
