@@ -142,8 +142,9 @@ impl History {
 
     /// Returns whether a read shows the last write that was acknowledged before it, a later one, or a load that it shared.
     fn is_fresh(&self, read: &Call, order: &[(Call, Option<u64>)]) -> bool {
-        let acknowledged =
-            order.iter().rposition(|(write, _)| write.ended < read.began && write.reply != Reply::Refused);
+        // A load is itself a read. It can follow a delete that the first owner has, and that is still on its way to the others.
+        let is_write = |call: &Call| call.reply != Reply::Refused && !matches!(call.request, Request::Load(_));
+        let acknowledged = order.iter().rposition(|(call, _)| call.ended < read.began && is_write(call));
         let later = order[acknowledged.unwrap_or(0)..].iter().filter(|(write, _)| write.began < read.ended);
         let mut allowed = later.map(|(_, value)| *value).chain(acknowledged.is_none().then_some(self.first));
 

@@ -106,7 +106,7 @@ impl AtomicRequests {
             return Ok(applied.into_read_answer(counted, explain));
         }
 
-        // A key without a record has no version that a later write and delete would change for good.
+        // A key without a record has no version that a later write and delete would change permanently.
         let mut gc_epoch = 0;
         if applied.version == Version::default() {
             gc_epoch = Box::pin(self.apply_at_quorum(id, Operation::peek(), options.timeout)).await?.gc_epoch;

@@ -7,6 +7,7 @@ use serde_json::json;
 use super::{BOUND, Topology, World};
 use crate::cache_order;
 use crate::harness::{SECOND, sim};
+use crate::options::seeds;
 use crate::relay::{EU, US};
 
 fn open(world: &World, machine: usize) -> BucketHandle {
@@ -25,11 +26,13 @@ fn check_rounds(seed: u64, rounds: u64) {
 #[test]
 fn concurrent_writes_through_all_nodes_are_linearizable() {
     check_rounds(1, 100);
+    // A read on another node overlaps a delete, and follows a load that has seen that delete.
+    check_rounds(81, 30);
 }
 
 #[test]
 fn concurrent_writes_are_linearizable_for_many_seeds() {
-    (2..102).for_each(|seed| check_rounds(seed, 50));
+    seeds(100).into_iter().for_each(|seed| check_rounds(seed, 50));
 }
 
 #[test]
