@@ -180,7 +180,7 @@ impl Register {
 
     fn change(&mut self, change: Change, next: Version, time: Wall) {
         match change {
-            Change::Keep => {}
+            Change::Keep | Change::Invalidate => {}
             Change::Put(entry) => (self.entry, self.version, self.deleted_at) = (Some(entry), next, Wall(0)),
             Change::Delete => (self.entry, self.version, self.deleted_at) = (None, next, time),
         }

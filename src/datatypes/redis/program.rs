@@ -146,15 +146,6 @@ impl Program {
         })
     }
 
-    /// Returns the keys that the commands delete by name, whether or not they have a value.
-    pub(crate) fn deleted_keys(&self) -> impl Iterator<Item = &Bytes> {
-        let deleted = |args| {
-            let command = lookup(args).ok().filter(|command| matches!(command.name, "del" | "unlink" | "getdel"))?;
-            command.keys(args).ok()
-        };
-        self.commands.iter().map(Vec::as_slice).filter_map(deleted).flatten()
-    }
-
     /// Computes the change and the output. `current` is the unexpired value of the first key that a command declares.
     pub(crate) fn run(
         &self,

@@ -97,6 +97,8 @@ struct KeyCopy<'a> {
     is_overwritten: bool,
     /// Whether a command wrote in another way that `WATCH` must detect, even if the entry ends up the same.
     is_touched: bool,
+    /// Whether a command deleted the key by name, even if it had no value.
+    is_invalidated: bool,
     /// The collection's length when a command first had write access to it.
     unedited_len: Option<usize>,
 }
@@ -253,6 +255,12 @@ impl<'a> Slot<'a> {
         self.copy.entry.take().is_some()
     }
 
+    /// Like [`Slot::delete`], for a command whose purpose is to delete the key.
+    pub(super) fn invalidate(&mut self) -> bool {
+        self.copy.is_invalidated = true;
+        self.delete()
+    }
+
     pub(super) fn expires_at(&self) -> Option<Wall> {
         self.copy.entry.as_ref()?.expires_at
     }
@@ -406,7 +414,11 @@ impl KeyCopy<'_> {
         let original = self.original.as_deref();
         let Some(mut entry) = self.entry else {
             // A key that was created and deleted again gets a new version too, so that a `WATCH` of it fails.
-            return Ok(if original.is_some() || self.is_touched { Change::Delete } else { Change::Keep });
+            return Ok(match (original.is_some() || self.is_touched, self.is_invalidated) {
+                (true, _) => Change::Delete,
+                (false, true) => Change::Invalidate,
+                (false, false) => Change::Keep,
+            });
         };
         let mut max_len = max_value;
         if let Some(collection) = self.collection

@@ -54,7 +54,7 @@ impl Key {
         let operation = Operation { max_value, default_ttl, ..Operation::new(Action::Redis(program)) };
         let (change, output) = operation.apply(self.entry.as_ref(), self.version, NOW, &Pages::default())?;
         match change {
-            Change::Keep => {}
+            Change::Keep | Change::Invalidate => {}
             Change::Put(entry) => (self.entry, self.version) = (Some(entry), self.version.next(0)),
             Change::Delete => (self.entry, self.version) = (None, self.version.next(0)),
         }

@@ -15,6 +15,7 @@ use crate::protocol::types::{Bucket, Key, ObjectId, Wall};
 pub(crate) struct BoundProgram<'a> {
     pub(crate) program: Program,
     pub(crate) bucket: &'a Bucket,
+    pub(crate) is_cache: bool,
     pub(crate) max_value: u64,
     pub(crate) default_ttl: Option<Duration>,
     pub(crate) listings: &'a Listings,
@@ -65,7 +66,8 @@ impl BoundProgram<'_> {
         backlogs.clear();
         for (key, change) in changes {
             match (id_of(&key), change) {
-                (_, Change::Keep) => {}
+                (Ok(id), Change::Invalidate) if self.is_cache => view.set(id, None),
+                (_, Change::Keep | Change::Invalidate) => {}
                 (Ok(id), Change::Put(entry)) => {
                     // A root can be new or renamed, and the sweeper looks for it at the key that the head names.
                     let has_moved = paged::tree_of(&entry) != view.get(&id).and_then(paged::tree_of);

@@ -104,6 +104,7 @@ fn count_runs(script: &str, declares: bool, can_fetch: bool) -> (bytes::Bytes, u
     let bound = BoundProgram {
         program: Program::single(args.map(Into::into).collect(), Protocol::Resp2, 0),
         bucket: &id("k").bucket,
+        is_cache: false,
         max_value: 100,
         default_ttl: None,
         listings: &Default::default(),

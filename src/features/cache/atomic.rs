@@ -278,15 +278,12 @@ impl Cache {
         let (entry, output) = match changed {
             Ok((Change::Put(entry), output)) => (Some(entry).filter(|entry| !entry.is_expired(wall)), output),
             Ok((Change::Delete, output)) => (None, output),
-            Ok((Change::Keep, output)) => {
+            Ok((change @ (Change::Keep | Change::Invalidate), output)) => {
                 let entry = if operation.returns_entry(version) { current.clone() } else { None };
                 // Otherwise the entry of a former owner could arrive, and undo a delete that has found nothing.
                 let may_be_undone =
                     stored.is_none() && self.handoff.is_expected(&target.bucket) && may_write(operation);
-                // A delete that has found nothing must still revoke a running load, and invalidate the other regions.
-                let is_delete =
-                    matches!(&operation.action, Action::Redis(program) if program.deleted_keys().next().is_some());
-                let delivery = if may_be_undone || is_delete && current.is_none() {
+                let delivery = if may_be_undone || change == Change::Invalidate {
                     let version = self.contacts.tick().max(record.version.saturating_add(1));
                     let marker = CacheRecord {
                         version,

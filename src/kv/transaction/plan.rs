@@ -96,7 +96,7 @@ impl TransactionPlan {
             let version = view.version(id);
             let now = view.now();
             match operation.apply(view.get(id), version, now, &pages) {
-                Ok((Change::Keep, _)) => {}
+                Ok((Change::Keep | Change::Invalidate, _)) => {}
                 Ok((Change::Put(entry), _)) => view.set(id.clone(), Some(entry)),
                 Ok((Change::Delete, _)) => view.set(id.clone(), None),
                 Err(rejection) => {

@@ -55,6 +55,9 @@ pub(crate) enum Change {
     Keep,
     Put(Entry),
     Delete,
+    /// A Redis command has deleted a key that had no value. Only a cache acts on that, because another region or a running load
+    /// may have one.
+    Invalidate,
 }
 
 impl Change {

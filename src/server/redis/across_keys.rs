@@ -171,6 +171,7 @@ async fn transact(
             let bound = BoundProgram {
                 program: Program { room: Some(room as u64), ..program.clone() },
                 bucket,
+                is_cache: database.kind.is_cache(),
                 max_value,
                 default_ttl,
                 listings,

@@ -5,17 +5,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryFutureExt;
-use futures_util::future::try_join_all;
 
 use super::clients::Client;
 use super::failure::Failure;
 use super::held_replies::{HeldReplies, Repeatable};
-use super::pipeline::{MAX_IN_FLIGHT, only_key};
+use super::pipeline::only_key;
 use super::server::Server;
 use super::session::{Call, Session};
 use super::watched::{WatchedKey, WatchedKeys};
 use super::{across_keys, combine, outage};
-use crate::datatypes::atomic::{Action, Change, Condition, Entry, Operation, Rejection, Version};
+use crate::datatypes::atomic::{Action, Change, Entry, Operation, Rejection, Version};
 use crate::datatypes::btree::Pages;
 use crate::datatypes::redis::{
     Access, Context, Fullness, Probe, Program, Protocol, Reply, Scope, lookup, needs_other_keys, paged, split_replies,
@@ -311,28 +310,10 @@ impl Database<'_> {
 
     /// Runs a program as a transaction.
     async fn transact(&self, program: &Program, watched: Option<&WatchedKeys>) -> Result<Vec<Reply>, Failure> {
-        if self.kind == KeyspaceKind::Cache {
-            Box::pin(self.invalidate_missing_keys(program)).await?;
-        }
         if watched.is_none() && self.watched.is_none() && combine::is_suitable(program) {
             return Box::pin(self.retry(|_| combine::run(self, program))).await;
         }
         Box::pin(self.retry(|_| across_keys::run(self, program, watched, None))).await
-    }
-
-    /// Deletes those of a program's deleted keys that have no value here. Its transaction would leave them alone, but another
-    /// region or a running load may have an old value.
-    async fn invalidate_missing_keys(&self, program: &Program) -> Result<(), Failure> {
-        let invalidate = async |key: &Bytes| {
-            let id = self.id(key)?;
-            let delete = || Operation { condition: Some(Condition::Absent), ..Operation::new(Action::Delete) };
-            // Repeating it is harmless.
-            self.retry(|timeout| self.server.node.apply(id.clone(), delete(), timeout).map_err(Failure::of_read)).await
-        };
-        for keys in Vec::from_iter(program.deleted_keys()).chunks(MAX_IN_FLIGHT) {
-            try_join_all(keys.iter().map(|key| invalidate(key))).await?;
-        }
-        Ok(())
     }
 
     fn elements_fit(&self, program: &Program) -> bool {
@@ -586,7 +567,7 @@ impl Database<'_> {
         check_expiry(&change, now)?;
         let request = match change {
             Change::Keep => return Ok(Reply::Encoded(output)),
-            Change::Delete => WriteRequest::delete(id),
+            Change::Delete | Change::Invalidate => WriteRequest::delete(id),
             Change::Put(Entry { value, expires_at, .. }) => WriteRequest { expires_at, ..WriteRequest::put(id, value) },
         };
         let options =

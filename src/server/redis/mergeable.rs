@@ -48,7 +48,7 @@ impl Database<'_> {
             }
             Merging::Expiry => {
                 let request = |change| match change {
-                    Change::Keep => None,
+                    Change::Keep | Change::Invalidate => None,
                     Change::Delete => Some(WriteRequest::delete(id.clone())),
                     Change::Put(Entry { expires_at, .. }) => Some(set_expiry(id.clone(), expires_at)),
                 };

@@ -132,6 +132,7 @@ impl Body for PutBack<'_> {
         let bound = BoundProgram {
             program,
             bucket: self.bucket,
+            is_cache: false,
             max_value: self.max_value,
             default_ttl: self.default_ttl,
             listings: &Default::default(),

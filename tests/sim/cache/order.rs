@@ -134,7 +134,8 @@ fn redis_counts_in_its_region_and_deletes_in_all() {
                 Ok::<_, std::io::Error>(Some("old".into()))
             })
         };
-        for delete in ["DEL k", "UNLINK other k", "GETDEL k"] {
+        let scripts = [r#"EVAL "redis.call('del', KEYS[1])" 1 k"#, r#"EVAL "redis.call('del', 'other', 'k')" 0"#];
+        for delete in ["DEL k", "UNLINK other k", "GETDEL k"].into_iter().chain(scripts) {
             load(Some(delete)).await.unwrap();
             assert_eq!(cache.get("k").await.unwrap(), None, "{delete} during a load");
 

@@ -10,7 +10,7 @@ use crate::datatypes::redis::slot::Slot;
 use crate::datatypes::redis::value_type::ValueType;
 
 pub(super) fn del(slot: &mut Slot<'_>, keys: &[Bytes]) -> Outcome {
-    keys.iter().try_fold(0, |count, key| Ok(count + usize::from(slot.select(key)?.delete()))).map(Reply::count)
+    keys.iter().try_fold(0, |count, key| Ok(count + usize::from(slot.select(key)?.invalidate()))).map(Reply::count)
 }
 
 pub(super) fn exists(slot: &mut Slot<'_>, keys: &[Bytes]) -> Outcome {

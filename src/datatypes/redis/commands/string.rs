@@ -145,7 +145,7 @@ pub(super) fn msetnx(slot: &mut Slot<'_>, pairs: &[Bytes]) -> Outcome {
 
 pub(super) fn getdel(slot: &mut Slot<'_>, _: &[Bytes]) -> Outcome {
     let old = get(slot, &[])?;
-    slot.delete();
+    slot.invalidate();
     Ok(old)
 }
 
