@@ -43,7 +43,6 @@ export interface Settings {
   /** Set only in a linearizable bucket. */
   maxClockDriftMs: number | undefined;
   isCache: boolean;
-  hasOrigin: boolean;
   /** The longest time for which a cache records the absence of a key. */
   negativeTtlMs: number;
   fetchedAt: Moment;
@@ -63,7 +62,6 @@ export function decodeSettings({ body }: Reply): Settings {
     replacesOnlySeen: role !== 'cache' && mode !== 'lww' && mode !== 'linearizable',
     maxClockDriftMs: mode === 'linearizable' ? parseDuration(required('max_clock_drift', drift)) : undefined,
     isCache: role === 'cache',
-    hasOrigin: Boolean(view.origin),
     negativeTtlMs: Math.min(parseDuration(view.negative_ttl ?? ''), parseDuration(view.ttl ?? '')),
     fetchedAt: new Moment(),
   };

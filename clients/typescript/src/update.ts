@@ -28,7 +28,7 @@ export async function update<T>(
 
     try {
       const unchanged = current.etag ? { ifMatch: current.etag } : { ifAbsent: true };
-      const condition = current.context === NO_HISTORY && !settings.hasOrigin ? unchanged : {};
+      const condition = current.context === NO_HISTORY ? unchanged : {};
       const put = { ...given, ...condition, op: 'put', key, value, context: current.context } as const;
       await core.run(put, decodeWrite, (plain) => inherited.complete(plain, given));
       return value;

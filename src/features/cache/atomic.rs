@@ -47,7 +47,15 @@ impl Cache {
         timeout: Duration,
     ) -> Result<(Applied, Counted), Error> {
         if bucket.source != Source::Callers {
-            return Err(not_atomic_error(&ObjectId::new(bucket.name.clone(), key.clone())));
+            let mut error = not_atomic_error(&ObjectId::new(bucket.name.clone(), key.clone()));
+            if matches!(bucket.source, Source::Origin(_)) {
+                error.detail = format!(
+                    "cache bucket {} has an origin, so it supports no update, condition or increment; change the value at \
+                     the origin and delete the key, or use a plain put",
+                    bucket.name
+                );
+            }
+            return Err(error);
         }
         let target = Target::new(bucket, key);
         let deadline = self.env.clock.now() + timeout;

@@ -4,7 +4,7 @@ use super::atomic::CONFLICT_BACKOFF;
 use super::{BucketHandle, Codec, HandleError, values};
 use crate::kv::cache::NO_HISTORY;
 use crate::kv::inheritance::{Inheritance, remaining};
-use crate::kv::{BucketDefaults, Condition, Error, ErrorCode, Outcome, ReadAnswer, WriteOptions, WriteRequest};
+use crate::kv::{Condition, Error, ErrorCode, Outcome, ReadAnswer, WriteOptions, WriteRequest};
 
 /// The state of a key, for [`BucketHandle::entry`] and [`BucketHandle::update_entry`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,7 +26,7 @@ impl<C: Codec> BucketHandle<C> {
     ///
     /// `merge` receives no value for a missing key, and several, newest first, after concurrent writes. In a bucket with
     /// siblings, concurrent updates both succeed, and the next one merges their results. In a linearizable bucket, or a cache
-    /// without a source, a clone of `merge` runs again if another client has written first.
+    /// without a source, a clone of `merge` runs again if another client has written first. A cache with an origin refuses it.
     ///
     /// The result keeps the metadata and content type of the newest value. It expires when the last of the values would
     /// have, or after the bucket's `ttl` if that is later. A [`ttl`](Self::ttl) of the handle replaces both.
@@ -54,7 +54,7 @@ impl<C: Codec> BucketHandle<C> {
             let found = Box::pin(reads.read(&*self.kv, &id, self.overrides.read(defaults))).await?;
 
             let inherited = Inheritance::of(&found.siblings);
-            let condition = condition_in_cache(&found, defaults);
+            let condition = condition_in_cache(&found);
             let options = WriteOptions { context: Some(found.context.clone()), ..self.overrides.write(defaults) };
             let merged = merge.clone()(Self::decode_entry(key, found)?);
             let value = inherited.describe_encoded(C::encode(&merged).map_err(HandleError::Encode)?);
@@ -101,11 +101,11 @@ impl<C: Codec> BucketHandle<C> {
     }
 }
 
-/// Returns the condition that the key is still as it was `found`, if its bucket is a cache without a source. Such a cache ignores
-/// contexts.
-fn condition_in_cache(found: &ReadAnswer, defaults: BucketDefaults) -> Option<Condition> {
-    let has_no_source = found.context.0 == NO_HISTORY && defaults.load_timeout.is_zero();
-    has_no_source.then(|| found.etag.map_or(Condition::Absent, |etag| Condition::Version(etag.version())))
+/// Returns the condition that the key is still as it was `found`, if its bucket is a cache without a backing bucket. Such a cache
+/// ignores contexts.
+fn condition_in_cache(found: &ReadAnswer) -> Option<Condition> {
+    let is_unchanged = || found.etag.map_or(Condition::Absent, |etag| Condition::Version(etag.version()));
+    (found.context.0 == NO_HISTORY).then(is_unchanged)
 }
 
 #[cfg(test)]

@@ -58,6 +58,19 @@ async fn origin_response_does_not_overwrite_a_later_write() {
 }
 
 #[tokio::test]
+async fn update_is_refused_because_it_could_lose_a_concurrent_write() {
+    let _cpu = cpu::shared().await;
+    let (node, origin) = start(json!({})).await;
+    origin.respond(200, &[], "1");
+    let numbers = node.open_bucket("c").unwrap().json::<u32>();
+
+    let error = numbers.update("k", |old| old[0] + 1).await.unwrap_err();
+    assert!(error.to_string().contains("has an origin, so it supports no update"), "{error}");
+    assert_eq!(numbers.get("k").await.unwrap(), Some(1));
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test]
 async fn requests_stay_within_the_allow_list_and_the_template_path() {
     let _cpu = cpu::shared().await;
     let ((node, origin), other) = (start(json!({})).await, Origin::start().await);

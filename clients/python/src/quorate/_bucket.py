@@ -48,7 +48,6 @@ class Settings:
     max_clock_drift: float | None
     """Set only in a linearizable bucket."""
     is_cache: bool
-    has_origin: bool
     negative_ttl: float
     """The longest time for which a cache records the absence of a key."""
     fetched_at: Moment
@@ -72,7 +71,6 @@ class Settings:
             replaces_only_seen=not is_cache and body["mode"] not in ("lww", "linearizable"),
             max_clock_drift=drift,
             is_cache=is_cache,
-            has_origin=bool(body.get("origin")),
             negative_ttl=negative_ttl,
             fetched_at=Moment.now(),
         )

@@ -28,7 +28,7 @@ def update(bucket: BucketCore[T], key: Key, function: Callable[[ReadResult[T]], 
             raise TypeError("the function returned None; return the new value, or pass allow_none=True to store null")
 
         put = inherit(Put(key, value, context=current.context, **given), current, bucket)
-        if current.context == NO_HISTORY and not settings.has_origin:
+        if current.context == NO_HISTORY:
             put.options.update({"if_match": current.etag} if current.etag else {"if_absent": True})
         try:
             yield from bucket.write(put)
