@@ -26,8 +26,8 @@ const UNSEALED: Epoch = Epoch(u64::MAX);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ForeignMergeError {
     /// Only the code is shown, because the message may name a key.
-    #[error("this node cannot locate keys: {}", .0.code.as_str())]
-    Locate(#[from] Error),
+    #[error("the layout is not ready: {}", .0.code.as_str())]
+    Layout(#[from] Error),
     #[error(transparent)]
     Record(#[from] RecordError),
     #[error(transparent)]
@@ -59,6 +59,10 @@ impl Coordinator {
         let is_mergeable = located.kind() == kind
             && (kind != BucketKind::Linearizable || !self.has_rival(&located, &replicas, &object).await?);
         if !is_mergeable {
+            // Gates, receipts and pages mean nothing to an operator, who could not even name their bucket.
+            if id.bucket.parent().is_some() {
+                return Ok(());
+            }
             return Ok(StrandedKeys(&self.inner.replica).keep_foreign(id.clone(), &object).await?);
         }
 

@@ -98,7 +98,8 @@ pub(super) async fn run(collections: Arc<Collections>, replica: Replica, layouts
             unchanged.clear();
             due_times.clear();
         }
-        for bucket in layout.buckets_with_transactions() {
+        // In a closed bucket, a tree's key may still be on its way from a fleet that has given way.
+        for bucket in layout.buckets_with_transactions().filter(|bucket| layout.closed_partitions(Some(bucket)) == 0) {
             let due = due_times.entry(bucket.clone()).or_insert(NEXT_TURN);
             if unchanged.reset(bucket) {
                 *due = NEXT_TURN;

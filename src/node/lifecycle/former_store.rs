@@ -15,6 +15,8 @@ use super::stop_error::HandOverError;
 use crate::dynamo::cluster::JoinState;
 use crate::dynamo::coordinator::foreign::ForeignMergeError;
 use crate::dynamo::replica::{ReplicaError, name_of};
+use crate::features::transactions::TransactionHost as _;
+use crate::node::buckets::locks::LockSupport;
 use crate::node::state::NodeState;
 use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
@@ -23,6 +25,7 @@ use crate::protocol::ring::Layout;
 use crate::protocol::types::sync::Mutex;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MARK_TIMEOUT: Duration = Duration::from_secs(5);
 /// A few failures are normal while the other members join.
 const FAILURES_PER_WARNING: u32 = 100;
 /// Limits of the objects that are in flight together.
@@ -45,7 +48,7 @@ impl FormerStores {
     }
 
     /// Merges the stores into the fleet that `node` joins.
-    pub(super) async fn merge_into(self, node: Arc<NodeState>) {
+    pub(super) async fn merge_into(self, node: Arc<NodeState>, locks: LockSupport) {
         let mut failures = 0_u32;
         loop {
             let Some(store) = self.0.lock().front().cloned() else { return };
@@ -59,7 +62,7 @@ impl FormerStores {
                 self.0.lock().pop_front();
                 continue;
             }
-            match store.merge_page(&node).await {
+            match store.merge_page(&node, &locks).await {
                 Ok(true) => {}
                 Ok(false) => {
                     info!("merged the data of this node's former fleet into the one that it has joined");
@@ -98,7 +101,12 @@ fn closed_layout(node: &NodeState) -> Option<Layout> {
 
 impl FormerStore {
     /// Merges the first objects and deletes them here, which frees their memory. Returns whether there were any.
-    async fn merge_page(&self, node: &NodeState) -> Result<bool, ForeignMergeError> {
+    async fn merge_page(&self, node: &NodeState, locks: &LockSupport) -> Result<bool, ForeignMergeError> {
+        // Only a marked bucket has its locks settled, and its hidden bucket swept and purged.
+        for bucket in self.layout.buckets_with_transactions() {
+            locks.allow_locks(bucket, node.env.clock.now() + MARK_TIMEOUT).await?;
+        }
+
         let mut objects = Vec::new();
         let mut batch = Batch::new();
         let mut bytes = 0;

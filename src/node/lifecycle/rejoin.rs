@@ -10,6 +10,7 @@ use super::former_store::FormerStores;
 use super::shutdown;
 use super::startup::{self, NodeParts};
 use crate::dynamo::cluster::{Fleet, JoinState};
+use crate::node::buckets::locks::LockSupport;
 use crate::node::current::{CurrentServices, Slot};
 use crate::node::{Config, Node, NodeOptions, NodeServices, StartError};
 use crate::platform::env::{Bug, Env, Tasks};
@@ -58,7 +59,12 @@ pub(super) fn supervise(node: &Node, mut stores: Stores) -> Node {
             match start_successor(&services, stores.wrap(store)) {
                 Ok(successor) => {
                     let services = Arc::clone(&successor.services());
-                    services.state.env.tasks.spawn(former_stores.clone().merge_into(Arc::clone(&services.state)));
+                    let locks = LockSupport::new(&services.state, &services.bucket_changes);
+                    services
+                        .state
+                        .env
+                        .tasks
+                        .spawn(former_stores.clone().merge_into(Arc::clone(&services.state), locks));
                     slot.current.store(services);
                 }
                 Err(error) => return error!(%error, "cannot rejoin the fleet; restart this process"),

@@ -1,6 +1,6 @@
 //! Two histories of one fleet, which wrong DNS answers create, become one again without hiding a loss.
 
-use quorate::kv::admin::BucketAdmin as _;
+use quorate::kv::admin::{BucketAdmin as _, NodeView as _};
 use quorate::platform::env::unstable::{ADOPT_FOREIGN_REMOVAL, FORGET_LOSS, NO_MEET};
 use quorate::sim::net::CrashKind;
 use quorate::{Bucket, HandleError, Level};
@@ -176,6 +176,49 @@ fn fleet_that_gives_way_merges_its_data_into_the_other() {
             let keys = page.map_err(|error| error.to_string())?.keys;
             ensure!(keys.len() == count, "{name} has the stranded keys {keys:?}");
         }
+        Ok(())
+    });
+}
+
+#[cfg(feature = "redis")]
+#[test]
+fn large_collections_and_transactions_survive_a_merge() {
+    assert_holds(Setup::default(), async |fleet| {
+        let call = async |instance: &Instance, command: &str| {
+            let port = quorate::node::unstable::redis_port(&instance.node, &Default::default());
+            crate::redis::Connection(tokio::io::BufReader::new(port.connect())).call(command).await
+        };
+        let (first, _) = found_apart(fleet, "first").await?;
+        let (second, _) = found_apart(fleet, "second").await?;
+
+        // Only the fleet that gives way has a hidden bucket.
+        ensure!(call(&first[0], "SET own 1").await == "OK", "the first fleet has no database");
+        let items: Vec<String> = (0..400).map(|number| format!("{number:0200}")).collect();
+        for some in items.chunks(20) {
+            call(&second[0], &format!("RPUSH list {}", some.join(" "))).await;
+        }
+        ensure!(call(&second[0], "MSET a 1 b 2").await == "OK", "the transaction has failed");
+        let mixed = second[0].node.open_bucket("mixed").unwrap().json::<u32>();
+        mixed.transaction(|tx| async move { tx.put("x", &1).and(tx.put("y", &2)) }).await.unwrap();
+
+        fleet.dns.repair();
+        fleet.settle().await?;
+        fleet.time.sleep(2 * SECOND).await;
+        accept_loss(fleet, &first[0]).await?;
+        fleet.time.sleep(100 * SECOND).await;
+
+        let list = call(&first[0], "LRANGE list 0 -1").await;
+        ensure!(list == format!("[{}]", items.join(", ")), "the list has become {list:.200}");
+        let values = call(&first[0], "MGET own a b").await;
+        ensure!(values == "[1, 1, 2]", "the values are {values}");
+        let warnings = format!("{:?}", first[0].node.status().attention);
+        ensure!(warnings.contains("mixed") && !warnings.contains('~'), "the warnings are {warnings}");
+
+        call(&first[0], "DEL list").await;
+        fleet.time.sleep(100 * SECOND).await;
+        let has_swept =
+            |instance: &Instance| !instance.node.metrics().text().contains("collection_pages_deleted_total 0");
+        ensure!(fleet.instances().iter().any(has_swept), "no member has deleted the list's pages");
         Ok(())
     });
 }
