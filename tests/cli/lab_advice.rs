@@ -42,11 +42,22 @@ fn one_command_answers_the_question_of_the_guide() {
     assert_eq!(answer["recommended"]["n_by_region"], json!([3, 2]));
     assert_eq!(answer["survives"], json!({"data": "region", "reads": "region", "writes": "nothing"}));
 
+    // The report begins with the advice, and stars no setting that it rejects.
+    let page = lab.file("report.html");
+    let (lead, _) = page.split_once("<form").unwrap();
+    for text in ["<h2>Use N=3+2 R=local_one W=each_quorum</h2>", "Required: --stale 0.1%", "r=local_one w=each_quorum"]
+    {
+        assert!(lead.contains(text), "{text}: {lead}");
+    }
+    assert!(lead.contains("<td>N=3+2 R=local_one W=local_one</td>") && !page.contains("W=local_one *"));
+    assert!(page.contains("W=each_quorum *</td>") && page.contains("<td>never</td>"));
+
     // The results are saved, so other requirements need no new simulation.
     let text = stdout(&lab.expect(0, "advise --stale 0.1%"));
     assert!(text.contains("while one node is down") && text.contains("use N=3+2 R=quorum W=quorum"), "{text}");
     assert_eq!(recommended(&lab, "--stale 0.1% --survive node"), "quorum quorum");
-    lab.expect(1, "advise --stale 0.1% --survive region");
+    assert!(stderr(&lab.expect(1, "advise --stale 0.1% --survive region")).contains("need a third region"));
+    assert!(!stderr(&lab.expect(1, "advise --stale 0% --data-survives region --p99 1ms")).contains("third region"));
 
     assert!(stderr(&lab.expect(2, "advise --regions eu=3,us=2 --stale 0.1%")).contains("--wan: must give"));
     assert!(stderr(&lab.expect(2, "advise --reads 50% --stale 0.1%")).contains("add --regions or --nodes"));
@@ -98,6 +109,24 @@ fn ranking_and_stars_follow_the_share_of_reads() {
     assert_eq!(recommended(&lab, "--stale 0% --read-p99 10ms"), "local_one each_quorum");
     assert_eq!(recommended(&lab, "--stale 0% --p99 10ms --read-p99 1s"), "quorum local_quorum");
     assert!(stdout(&lab.expect(1, "advise --stale 0% --p99 10ms")).contains("write p99 4"));
+}
+
+#[test]
+fn a_setting_that_fails_its_writes_in_a_crash_gets_no_star() {
+    let lab = Lab::new("faults = [{ kind = 'crash', nodes = 'n3', at = '1s', for = '2s' }]");
+    let settings = lab.settings("run spec.toml -r 1,2 -w 2,3 --duration 4s --rate 200 --keys 2 --probes 0");
+    let starred: Vec<_> = settings.iter().filter(|setting| setting["best"] == true).map(levels).collect();
+    assert_eq!(starred, ["1 2", "2 2"]);
+}
+
+#[test]
+fn reads_that_follow_writes_from_another_region_need_overlapping_quorums() {
+    let run = format!("run {UNEVEN} {EXACT} -r local_quorum -w local_quorum,each_quorum --probes 0");
+    for (share, expected) in [("0%", 0.0..0.02), ("50%", 0.35..0.65), ("100%", 0.98..1.01)] {
+        let settings = Lab::new("").settings(&format!("{run} --read-after-write {share}"));
+        assert!(expected.contains(&number(&settings[0], "/stale/share")), "{share}: {}", settings[0]["stale"]);
+        assert!(settings[1]["stale"]["count"] == 0 && number(&settings[1], "/stale/samples") > 100.0, "{share}");
+    }
 }
 
 #[test]

@@ -21,8 +21,13 @@ struct Cluster {
 
 impl Cluster {
     fn start() -> Self {
+        Self::with_flags(&["--wan=40ms"])
+    }
+
+    fn with_flags(flags: &[&str]) -> Self {
         let base = free_base();
-        let dev = quorate(["dev", "--regions=eu=3,us=2", "--wan=40ms", "--base-port", &base.to_string()]);
+        let mut dev = quorate(["dev", "--regions=eu=3,us=2", "--base-port", &base.to_string()]);
+        dev.args(flags);
         Self { _process: Process::start(dev, "quorate where"), base }
     }
 
@@ -92,6 +97,7 @@ fn tune_reads_its_inputs_from_the_nodes_and_sends_no_load() {
         ("clients", ("us=100%", "cluster")),
         // Unlike the clients, `quorate put` reads the key first.
         ("reads", ("90.9%", "cluster")),
+        ("read-after-write", ("100%", "default")),
         ("value-size", ("50B", "flag")),
     ] {
         assert_eq!(input(&answer, name), expected, "{name}");
@@ -104,6 +110,14 @@ fn tune_reads_its_inputs_from_the_nodes_and_sends_no_load() {
     assert_eq!(answer["current"]["reasons"], json!([]));
     assert_eq!(answer["recommended"], answer["current"]["setting"]);
     assert!(stdout(&cluster.tune(&lab, 0, flags)).contains("Keep N=3+2 R=quorum W=quorum for bucket orders"));
+    assert!(lab.file("report.html").contains("<h2>Keep N=3+2 R=quorum W=quorum for bucket orders</h2>"));
+
+    // Only the current setting has needed a simulation, and a later judgement still requires the same losses.
+    let results: Value = serde_json::from_str(&lab.file("results.json")).unwrap();
+    assert_eq!((results["settings"].as_array().unwrap().len(), &results["complete"]), (1, &json!(true)));
+    let later = json(&lab.expect(0, "advise --stale 1% -o json"));
+    assert!(later["requirements"].as_str().unwrap().contains("--writes-survive node"), "{later}");
+    assert_eq!(later["rejected"].as_array().unwrap().len(), 3, "{later}");
 
     let text = stdout(&cluster.tune(&lab, 0, &format!("{flags} --writes-survive nothing")));
     assert!(text.lines().any(|line| line.starts_with("current ") && line.contains("R=quorum W=quorum")), "{text}");
@@ -130,6 +144,49 @@ fn tune_reads_its_inputs_from_the_nodes_and_sends_no_load() {
 }
 
 #[test]
+fn tune_rejects_local_levels_if_reads_follow_writes_from_another_region() {
+    let _cpu = cpu::shared_blocking();
+    let cluster = Cluster::with_flags(&["--wan=400ms", "--staleness-sample=100%"]);
+    expect_exit(0, cluster.base, &["bucket", "set", "orders", "r=local_quorum", "w=local_quorum", "--timeout", "30s"]);
+
+    let write_and_read = async {
+        let [eu, us] = [cluster.base, cluster.base + 30].map(|port| {
+            let client = Client::new(ClientConfig::new([format!("127.0.0.1:{port}")]), Env::real()).unwrap();
+            BucketHandle::new(client, "orders").unwrap().timeout(Duration::from_secs(10)).level(Level::LocalQuorum)
+        });
+        let mut stale = 0;
+        for key in (0..40).map(|key: u32| key.to_string()) {
+            eu.put(&key, "v").await.unwrap();
+            stale += u32::from(us.get(&key).await.unwrap().is_none());
+        }
+        stale
+    };
+    let stale = tokio::runtime::Runtime::new().unwrap().block_on(write_and_read);
+    assert!(stale > 0, "no read was stale");
+    until("the nodes have checked the reads", || {
+        let found = cluster.metric("quorate_bucket_stale_reads_total{bucket=\"orders\"");
+        if found >= f64::from(stale) { Ok(()) } else { Err(format!("{found} of {stale}")) }
+    });
+
+    let lab = Lab::new("");
+    let flags = "orders --stale 1% -r local_quorum -w each_quorum --duration 3s --keys 500 --rate 100 -o json";
+    let is_rejected_as_stale = |answer: &Value| answer["current"]["reasons"][0].as_str().unwrap().starts_with("stale ");
+    let answer = json(&cluster.tune(&lab, 0, flags));
+    assert!(is_rejected_as_stale(&answer) && answer["recommended"]["w"] == "each_quorum", "{answer}");
+    let (share, source) = input(&answer, "read-after-write");
+    let share: f64 = share.trim_end_matches('%').parse().unwrap();
+    assert!(source == "cluster" && share > 10.0, "{answer}");
+
+    // Even a wrong description of the workload cannot hide what the nodes have seen.
+    let answer = json(&cluster.tune(&lab, 0, &format!("{flags} --read-after-write 0%")));
+    let results: Value = serde_json::from_str(&lab.file("results.json")).unwrap();
+    assert!(
+        is_rejected_as_stale(&answer) && number(&results, "/settings/0/stale/count") >= f64::from(stale),
+        "{results}"
+    );
+}
+
+#[test]
 fn tune_names_its_defaults_and_works_while_a_region_is_down() {
     let _cpu = cpu::shared_blocking();
     let cluster = Cluster::start();
@@ -140,6 +197,13 @@ fn tune_names_its_defaults_and_works_while_a_region_is_down() {
     }
 
     assert!(stderr(&cluster.tune(&lab, 3, "misspelt")).contains("no settings, keys or recent requests"));
+
+    // Of sixteen settings, counting replicas leaves only those that are fresh, and no stronger than needed.
+    expect_exit(0, cluster.base, &["put", "plain", "k", "v", "--timeout", "10s"]);
+    let answer = json(&cluster.tune(&lab, 0, "plain --clients eu,us --survive nothing --duration 200ms -o json"));
+    let results: Value = serde_json::from_str(&lab.file("results.json")).unwrap();
+    assert!(results["settings"].as_array().unwrap().len() <= 4, "{results}");
+    assert!(answer["rejected"].to_string().contains("waits for more replicas than R="), "{answer}");
 
     // Local levels cannot serve the clients of an excluded region. `--survive` lowers no requirement.
     expect_exit(0, cluster.base, &["bucket", "set", "users", "regions.us=0", "--timeout", "30s"]);

@@ -48,12 +48,15 @@ class Scenario:
     round_trips: dict[str, int]
     """Milliseconds that are added between two regions, or within one, by their sorted names."""
     lost: str | None = None
+    reads_follow_writes: bool = False
+    """Whether the other region reads each key as soon as it is written, in place of independent reads."""
 
 
 THREE_REGIONS = {"eu:us": 72, "ap:us": 140, "ap:eu": 190}
 SCENARIOS = [
     Scenario("one-region", {"eu": 3}, {"eu:eu": 4}),
     Scenario("two-uneven", {"eu": 3, "us": 2}, {"eu:us": 40}),
+    Scenario("read-after-write", {"eu": 3, "us": 3}, {"eu:us": 80}, reads_follow_writes=True),
     Scenario("three-regions", {"ap": 3, "eu": 3, "us": 3}, THREE_REGIONS),
     Scenario("one-lost", {"ap": 3, "eu": 3, "us": 3}, THREE_REGIONS, lost="ap"),
 ]
@@ -87,7 +90,7 @@ def cluster(binary: str, scenario: Scenario, first_port: int, directory: Path) -
             command = [binary, "server", f"--name=n{number}", f"--data-dir=n{number}", "--enable-faults"]
             for offset, listener in enumerate(["client", "admin", "peer"]):
                 command.append(f"--{listener}-listen=127.0.0.1:{port + offset}")
-            for setting in [f"seeds={seeds}", f"region={region}", "disk_reserve=64MiB"]:
+            for setting in [f"seeds={seeds}", f"region={region}", "disk_reserve=64MiB", "staleness.sample=100%"]:
                 command.append(f"--set=node.{setting}")
             with (directory / f"n{number}.log").open("wb") as log:
                 process = subprocess.Popen(command, cwd=directory, stdout=log, stderr=log)
@@ -151,7 +154,8 @@ class Measured:
     failed: int = 0
 
     def mean(self) -> tuple[float, Interval]:
-        parts = [(READ_SHARE, self.read_ms), (1 - READ_SHARE, self.write_ms)]
+        requests = len(self.read_ms) + len(self.write_ms)
+        parts = [(len(times) / requests, times) for times in (self.read_ms, self.write_ms)]
         mean = sum(share * statistics.fmean(times) for share, times in parts)
         margin = Z * math.sqrt(sum(share**2 * statistics.variance(times) / len(times) for share, times in parts))
         return mean, (mean - margin, mean + margin)
@@ -167,7 +171,8 @@ class Measured:
 class Application:
     """Sends requests to one bucket at random times, through a client for each node."""
 
-    def __init__(self, clients: list[list[Client]], bucket: str) -> None:
+    def __init__(self, clients: list[list[Client]], bucket: str, scenario: Scenario) -> None:
+        self._reads_follow_writes = scenario.reads_follow_writes
         self._handles = [[client.bucket(bucket, JSON) for client in region] for region in clients]
         self._keys = [History() for _ in KEY_WEIGHTS]
         self._lock = threading.Lock()
@@ -186,13 +191,23 @@ class Application:
         with ThreadPoolExecutor(THREADS) as pool:
             while (due := due + choices.expovariate(RATE)) < seconds:
                 time.sleep(max(0, start + due - time.monotonic()))
-                handle = choices.choice(choices.choice(self._handles))
+                region = choices.randrange(len(self._handles))
+                handle = choices.choice(self._handles[region])
                 [key] = choices.choices(range(len(self._keys)), KEY_WEIGHTS)
-                requests.append(pool.submit(self._send, handle, key, choices.random() < READ_SHARE, measured))
+                is_read = choices.random() < READ_SHARE
+                if not self._reads_follow_writes:
+                    requests.append(pool.submit(self._send, handle, key, is_read, measured))
+                elif not is_read:
+                    reader = choices.choice(self._handles[region - 1])
+                    requests.append(pool.submit(self._write_then_read, handle, reader, key, measured))
 
         for request in requests:
             request.result()
         return measured
+
+    def _write_then_read(self, writer: Bucket[Any], reader: Bucket[Any], key: int, measured: Measured) -> None:
+        self._send(writer, key, False, measured)
+        self._send(reader, key, True, measured)
 
     def _send(self, handle: Bucket[Any], key: int, is_read: bool, measured: Measured) -> None:
         history = self._keys[key]
@@ -254,7 +269,7 @@ def run_scenario(
             for region in scenario.regions
             if region != scenario.lost
         ]
-        application = Application(clients, "app")
+        application = Application(clients, "app", scenario)
         application.preload()
         application.run(WARM_UP_SECONDS)
         simulated = tune(binary, scenario, nodes[0], seconds, directory)
@@ -262,7 +277,7 @@ def run_scenario(
         applications = []
         for number, setting in enumerate(simulated):
             clients[0][0].bucket(f"setting-{number}").ensure(r=setting["r"], w=setting["w"])
-            applications.append(Application(clients, f"setting-{number}"))
+            applications.append(Application(clients, f"setting-{number}", scenario))
         time.sleep(SETTLE_SECONDS)
         for application in applications:
             application.preload()

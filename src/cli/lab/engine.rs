@@ -119,11 +119,11 @@ fn predicted_freshness(plan: &Plan<'_>) -> impl Iterator<Item = f64> {
         .map(|(_, fresh)| fresh)
 }
 
-/// Returns about how many requests the simulator serves for all settings of a spec, probes included.
-pub(crate) fn simulated_requests(spec: &Spec) -> f64 {
+/// Returns about how many requests the simulator serves for these settings, probes included.
+pub(crate) fn simulated_requests(spec: &Spec, settings: &[QuorumSetting]) -> f64 {
     let workload = f64::from(spec.workload.rate) * spec.workload.duration.0.as_secs_f64();
     let probes = |setting| plan(Engine::Sim, spec, setting).probes * (PROBE_READS.len() + 1);
-    spec.settings().into_iter().map(|setting| workload + probes(setting) as f64).sum()
+    settings.iter().map(|setting| workload + probes(*setting) as f64).sum()
 }
 
 fn plan(engine: Engine, spec: &Spec, setting: QuorumSetting) -> Plan<'_> {
@@ -161,9 +161,7 @@ fn plan(engine: Engine, spec: &Spec, setting: QuorumSetting) -> Plan<'_> {
 fn propagation_window_ms(spec: &Spec) -> f64 {
     let mut rng = StdRng::seed_from_u64(0);
     let delays = Sorted::new((0..5000).map(|_| spec.network.write_delay().sample(&mut rng)));
-    let nodes = 0..spec.node_count();
-    let round_trips = nodes.clone().flat_map(|one| nodes.clone().map(move |other| spec.round_trip(one, other)));
-    let farthest_ms = to_ms(round_trips.max().unwrap_or_default() / 2);
+    let farthest_ms = to_ms(spec.longest_round_trip() / 2);
     round_up((farthest_ms + delays.map_or(0.0, |delays| delays.quantile(0.99))).clamp(1.0, 10_000.0))
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::de::Error as _;
 use serde::{Deserialize, Serialize};
 
-use super::spec::{Overlap, QuorumSetting, RegionName, Spec, Survival, Switch, Time};
+use super::spec::{QuorumSetting, RegionName, Spec, Survival, Switch, Time};
 use super::stats::{Latency, Mean, Proportion, rounded};
 
 /// The kind of nodes that an experiment runs on.
@@ -26,20 +26,29 @@ pub(crate) enum Engine {
 pub(crate) struct Results {
     pub(crate) quorate_version: String,
     pub(crate) engine: Engine,
-    /// Whether every setting of the sweep was measured.
+    /// Whether every setting of the sweep was measured, except those that `tune` ruled out.
     pub(crate) complete: bool,
     /// The flush time of the simulated disks. Missing for other engines, and in results of releases without one.
     pub(crate) simulated_flush: Option<Time>,
+    /// The losses that `tune` has required a setting to survive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) required: Option<Survival>,
     pub(crate) spec: Spec,
     pub(crate) settings: Vec<Measurement>,
 }
 
+/// The rule that [`Results::mark_best`] follows.
+pub(crate) const BEST_RULE: &str = "no other setting is better in MEAN or STALE without being worse in the other. Values whose \
+    95% intervals overlap count as equal. A setting is left out if it misses a requirement, or if during a fault it serves \
+    under half as many reads or writes as another.";
+
 impl Results {
-    pub(crate) fn new(engine: Engine, spec: Spec, settings: Vec<Measurement>) -> Self {
-        let complete = settings.len() == spec.settings().len();
+    /// `planned` is the number of settings that were to be measured.
+    pub(crate) fn new(engine: Engine, spec: Spec, settings: Vec<Measurement>, planned: usize) -> Self {
+        let complete = settings.len() == planned;
         let simulated_flush = (engine == Engine::Sim).then_some(spec.disk.flush);
         let quorate_version = env!("CARGO_PKG_VERSION").into();
-        Self { quorate_version, engine, complete, simulated_flush, spec, settings }.ranked()
+        Self { quorate_version, engine, complete, simulated_flush, required: None, spec, settings }.ranked()
     }
 
     /// Parses the `results.json` of any release.
@@ -66,17 +75,47 @@ impl Results {
         self.settings.sort_by_key(|measured| measured.setting);
         for measured in &mut self.settings {
             measured.survives = Survival::of(&self.spec, measured.setting);
-            measured.quorums_overlap = measured.setting.overlap(&self.spec.homes()) == Overlap::AllRegions;
+            measured.is_always_fresh = measured.setting.is_always_fresh(&self.spec.homes());
         }
-
-        let comparable = || self.settings.iter().filter(|measured| measured.cost().is_some());
-        let any_differ =
-            comparable().any(|one| comparable().any(|other| one.is_faster_than(other) || one.is_fresher_than(other)));
-        let is_best =
-            |own: &Measurement| any_differ && own.cost().is_some() && !comparable().any(|other| other.beats(own));
-        let best: Vec<bool> = self.settings.iter().map(is_best).collect();
-        self.settings.iter_mut().zip(best).for_each(|(measured, best)| measured.best = best);
+        self.mark_best(|_| true);
         self
+    }
+
+    /// Marks the best trade-offs among the settings that `qualify`, by [`BEST_RULE`].
+    pub(crate) fn mark_best(&mut self, qualifies: impl Fn(&Measurement) -> bool) {
+        let qualifying: Vec<_> = self.settings.iter().filter(|measured| qualifies(measured)).collect();
+        let competes = |own: &&Measurement| own.cost().is_some() && !qualifying.iter().any(|other| other.outlasts(own));
+        let competing: Vec<_> = qualifying.iter().copied().filter(competes).collect();
+
+        let differs = |one: &Measurement, other: &Measurement| one.is_faster_than(other) || one.is_fresher_than(other);
+        let any_differ = competing.len() < self.settings.len()
+            || competing.iter().any(|one| competing.iter().any(|other| differs(one, other)));
+        let unbeaten = competing.iter().filter(|own| any_differ && !competing.iter().any(|other| other.beats(own)));
+        let best: Vec<_> = unbeaten.map(|measured| measured.setting).collect();
+        self.settings.iter_mut().for_each(|measured| measured.best = best.contains(&measured.setting));
+    }
+
+    /// Raises the stale shares to those that real nodes have `observed` with the `current` setting, in all regions or in one.
+    /// That applies to the current setting and the weaker ones.
+    pub(crate) fn include_observed(&mut self, current: QuorumSetting, observed: impl Fn(Option<&str>) -> Proportion) {
+        let raise = |stale: &mut Proportion, observed: Proportion| {
+            if observed.count > 0 && observed.share > stale.share {
+                *stale = observed;
+            }
+        };
+        // The nodes' check also counts writes that are not acknowledged yet, which cannot make such a setting stale.
+        let applies =
+            |measured: &&mut Measurement| !measured.is_always_fresh && measured.setting.is_no_stronger_than(current);
+        for measured in self.settings.iter_mut().filter(applies) {
+            raise(&mut measured.stale, observed(None));
+            for RegionMeasurement { region, results, while_up } in &mut measured.by_region {
+                [results]
+                    .into_iter()
+                    .chain(while_up)
+                    .for_each(|own| raise(&mut own.stale, observed(Some(region.as_str()))));
+            }
+        }
+        self.mark_best(|_| true);
     }
 
     /// States the cluster, network, workload and faults that the results depend on, including defaults.
@@ -96,6 +135,10 @@ impl Results {
             "{} requests per second for {}, {} reads, {} keys, {}, timeout {}. Seed {seed}.",
             load.rate, load.duration, load.reads, load.keys, load.distribution, load.timeout
         ));
+        sentences.push(match load.read_after_write {
+            share if share.fraction() > 0.0 => format!("{share} of the reads follow a write to their key at once."),
+            _ => "Reads choose their keys independently of writes (--read-after-write).".to_owned(),
+        });
         if !load.clients.is_empty() {
             let clients: Vec<_> = load.clients.iter().map(ToString::to_string).collect();
             sentences.push(format!("Clients in {}.", clients.join(", ")));
@@ -138,13 +181,13 @@ impl Results {
 pub(crate) struct Measurement {
     #[serde(flatten)]
     pub(crate) setting: QuorumSetting,
-    /// Whether no other setting [beats](Self::beats) this one. False for all if no two settings differ measurably.
+    /// Whether it is a best trade-off, by [`BEST_RULE`]. False for all if no two settings differ measurably.
     pub(crate) best: bool,
     #[serde(skip_deserializing)]
     pub(crate) survives: Survival,
-    /// Whether every read quorum of the workload's clients shares a replica with every write quorum.
+    /// Whether every read quorum of the workload's clients shares a replica with every write quorum, and both are strict.
     #[serde(skip)]
-    pub(super) quorums_overlap: bool,
+    pub(super) is_always_fresh: bool,
     /// Mean latency of a request in the workload's mix, or `None` if all reads or all writes failed.
     pub(crate) mean_ms: Option<Mean>,
     /// Latency of successful requests, or `None` if there were none.
@@ -184,8 +227,8 @@ impl Measurement {
     }
 
     /// Returns whether the quorums rule out stale reads for these clients, and none occurred.
-    pub(crate) fn is_never_stale(&self) -> bool {
-        self.quorums_overlap && !self.setting.sloppy && self.stale.count == 0
+    pub(crate) const fn is_never_stale(&self) -> bool {
+        self.is_always_fresh && self.stale.count == 0
     }
 
     /// Returns whether the confidence interval of the mean latency lies wholly below that of `other`.
@@ -204,6 +247,13 @@ impl Measurement {
     fn beats(&self, other: &Self) -> bool {
         (self.is_faster_than(other) || self.is_fresher_than(other))
             && !(other.is_faster_than(self) || other.is_fresher_than(self))
+    }
+
+    /// Returns whether this setting serves over twice as many reads or writes as `other` during some fault.
+    fn outlasts(&self, other: &Self) -> bool {
+        let shares = |fault: &FaultMeasurement| [fault.availability.reads.share, fault.availability.writes.share];
+        let pairs = self.faults.iter().flat_map(shares).zip(other.faults.iter().flat_map(shares));
+        pairs.filter_map(|(own, other)| own.zip(other)).any(|(own, other)| own > 2.0 * other)
     }
 
     /// Returns the two quantities that are traded off: mean latency and the share of stale reads.

@@ -42,6 +42,12 @@ pub(crate) struct Proportion {
 impl FromIterator<bool> for Proportion {
     fn from_iter<I: IntoIterator<Item = bool>>(outcomes: I) -> Self {
         let (count, samples) = outcomes.into_iter().fold((0, 0), |(count, all), hit| (count + u64::from(hit), all + 1));
+        Self::new(count, samples)
+    }
+}
+
+impl Proportion {
+    pub(crate) fn new(count: u64, samples: u64) -> Self {
         if samples == 0 {
             return Self { count, samples, share: None, ci95: [0.0, 1.0] };
         }

@@ -1,4 +1,4 @@
-//! Checks whether a read that has been answered missed a newer version.
+//! Checks whether a read that has been answered missed a newer version, and how soon it followed a write.
 //!
 //! The check compares versions and only reads. Repairing here would change the staleness that it measures.
 
@@ -11,6 +11,7 @@ use super::object_route::ObjectRoute;
 use super::operation::CoordinatedRead;
 use super::replies::reply_of_body;
 use super::state::Coordinator;
+use crate::platform::metrics::ReadSample;
 use crate::platform::transport::messages::{Read, RequestBody};
 use crate::protocol::causality::{Dot, MergeRules, Object};
 use crate::protocol::quorum::{Level, ReplicaReply, Requirement};
@@ -29,6 +30,12 @@ impl Coordinator {
         r + r.min(w) <= located.regions().iter().map(|region| region.owners.len()).sum()
     }
 
+    /// Counts a read that cannot have missed an acknowledged write.
+    pub(crate) fn sample_fresh_read(&self, id: &ObjectId, read: &CoordinatedRead) {
+        let age = age_of(read.object.as_deref(), self.inner.peers.clock().now().estimate());
+        self.inner.metrics.buckets.add_sample(id.bucket.as_str(), ReadSample { age, is_stale: None });
+    }
+
     /// Compares a read's result with the other replicas in the background, and counts the outcome under `level`.
     pub(crate) fn check_staleness(&self, id: &ObjectId, level: Level, read: &CoordinatedRead) {
         let Some(located) = self.locate(id).ok().filter(|located| located.generation == read.generation) else {
@@ -37,20 +44,23 @@ impl Coordinator {
 
         let this = self.clone();
         let answer = read.object.clone();
+        let bucket = id.bucket.clone();
+        let answered_at = self.inner.peers.clock().now().estimate();
         self.inner.env.tasks.spawn(async move {
             let have = answer.as_ref().map(|object| Bytes::copy_from_slice(&object.digest().0));
             let others = located.stores().filter(|store| *store != this.inner.me && located.route.reads_from(*store));
             let replies = join_all(others.map(|store| this.query_copy(&located, store, have.clone()))).await;
 
             let nothing = Object::new();
-let now = this.inner.env.clock.wall();
+            let now = this.inner.env.clock.wall();
             let answer = answer.as_deref().unwrap_or(&nothing);
-            let is_newer = |reply: &ReplicaReply| {
-                matches!(reply, ReplicaReply::Record(copy, _) if changes_answer(answer, copy, &located.rules, now))
-            };
-
+            let copies = || replies.iter().filter_map(copy_in);
+            let is_stale = copies().any(|copy| changes_answer(answer, copy, &located.rules, now));
             let incomplete = replies.iter().any(|reply| matches!(reply, ReplicaReply::NoVote(_)));
-            this.inner.metrics.staleness.record(level, replies.iter().any(is_newer), incomplete);
+            this.inner.metrics.staleness.record(level, is_stale, incomplete);
+
+            let sample = ReadSample { age: age_of(copies().chain([answer]), answered_at), is_stale: Some(is_stale) };
+            this.inner.metrics.buckets.add_sample(bucket.as_str(), sample);
         });
     }
 
@@ -59,6 +69,16 @@ let now = this.inner.env.clock.wall();
         let reply = self.inner.peers.call(store, read, located.snapshot.read_version(), QUERY_TIMEOUT).await;
         reply_of_body(reply.ok().and_then(|reply| reply.into_body()))
     }
+}
+
+fn copy_in(reply: &ReplicaReply) -> Option<&Object> {
+    if let ReplicaReply::Record(copy, _) = reply { Some(copy) } else { None }
+}
+
+/// Returns the time since the latest write that any of a key's copies has.
+fn age_of<'a>(copies: impl IntoIterator<Item = &'a Object>, now: Wall) -> Option<Duration> {
+    let latest = copies.into_iter().filter_map(Object::greatest_stamp).max()?;
+    Some(Duration::from_millis(now.0.saturating_sub(latest.wall().0)))
 }
 
 /// Returns whether the client would have seen other values had the read included `copy`.

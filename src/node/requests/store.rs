@@ -165,7 +165,7 @@ impl StoreRequests {
         }
     }
 
-    /// Starts a background staleness check if this read is weak and falls in the sample.
+    /// Counts a read that falls in the sample, and checks it in the background if it is weak.
     fn sample_staleness(&self, id: &ObjectId, options: &ReadOptions, read: &CoordinatedRead) {
         let sampler = &self.staleness_sampler;
         let coordinator = &self.node.coordinator;
@@ -176,8 +176,11 @@ impl StoreRequests {
 
         let rules = self.catalog.rules_of(&id.bucket);
         let weak = options.sloppy || coordinator.is_weak_read(id, options.r, rules.w);
-        if weak && sampler.admit(rate, self.node.env.clock.now()) {
-            coordinator.check_staleness(id, options.r, read);
+        match weak {
+            // Both kinds share the allowance, or the strong reads would crowd the others out of the sample.
+            _ if !sampler.admit(rate, self.node.env.clock.now()) => {}
+            true => coordinator.check_staleness(id, options.r, read),
+            false => coordinator.sample_fresh_read(id, read),
         }
     }
 }

@@ -15,7 +15,9 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Metric, Registry};
 
-pub(crate) use buckets::{BucketMetrics, LATENCY_CLASSES, RequestTotals};
+#[cfg(feature = "cli")]
+pub(crate) use buckets::READ_AGES;
+pub(crate) use buckets::{BucketMetrics, LATENCY_CLASSES, ReadSample, RequestTotals};
 pub use groups::RepairMetrics;
 pub(crate) use groups::{
     CollectMetrics, GossipMetrics, LayoutMetrics, ListMetrics, PeerMetrics, QuorumMetrics, ReplicaMetrics,

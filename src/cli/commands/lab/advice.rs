@@ -1,16 +1,18 @@
 //! Chooses a setting from the results of a run, and prints the reasons.
 
 use std::cmp::Reverse;
+use std::path::Path;
 
 use serde_json::{Value, json};
 
 use super::instructions::{ExistingBucket, Instructions};
 use super::requirements::Requirements;
-use super::{LEGEND, render, render_optional};
-use crate::cli::lab::report::format::{percent, time};
+use super::{legend, render, render_optional};
+use crate::cli::lab::report::format::time;
 use crate::cli::lab::report::tables::{self, Table};
+use crate::cli::lab::report::{self, Verdict};
 use crate::cli::lab::results::{Measurement, Results};
-use crate::cli::lab::spec::{Loss, RegionName, list_names};
+use crate::cli::lab::spec::{Loss, QuorumSetting, RegionName, list_names};
 use crate::cli::support::output::{Failure, Format, OutputStyle, note, print, print_json};
 
 /// The least by which a new setting must lower a bucket's mean latency. The simulator's inputs are no more exact.
@@ -33,12 +35,19 @@ impl Advice {
         results.settings.sort_by(|a, b| mean(a).total_cmp(&mean(b)));
 
         let regions_down = exclude_outages(&mut results.settings);
+        results.mark_best(|measured| requirements.missed_by(measured).is_empty());
         Self { results, requirements, regions_down, bucket }
     }
 
-    /// Prints the advice. Fails if no setting qualifies.
-    pub(super) fn show(&self, format: Option<Format>) -> Result<(), Failure> {
+    /// Prints the advice, and adds it to the report in `directory`. Fails if no setting qualifies.
+    pub(super) fn show(&self, format: Option<Format>, directory: Option<&Path>) -> Result<(), Failure> {
         let recommended = self.recommend(&self.requirements);
+        if let Some(directory) = directory
+            && let Err(error) = report::write_page(&self.results, Some(self.to_verdict(recommended)), directory)
+        {
+            note(&format!("note: cannot add the advice to the report in {}: {error}", directory.display()));
+        }
+
         if format == Some(Format::Json) {
             if !self.results.complete {
                 note("note: the run stopped early, so some settings were not measured");
@@ -51,17 +60,74 @@ impl Advice {
             note(&self.results.limits());
         }
 
-        let next = "relax a requirement, or measure other settings with -n, -r and -w";
-        recommended.map(drop).ok_or_else(|| Failure::general("none of the measured settings qualifies", next))
+        recommended.map(drop).ok_or_else(|| Failure::general("none of the measured settings qualifies", self.remedy()))
+    }
+
+    /// Says what to do if no setting qualifies.
+    fn remedy(&self) -> &'static str {
+        if self.requirements.needs_third_region(&self.results.spec) {
+            "these requirements need a third region, because no levels meet them after the loss of one region of two; or \
+             relax a requirement"
+        } else {
+            "relax a requirement, or measure other settings with -n, -r and -w"
+        }
     }
 
     fn qualifying(&self, requirements: &Requirements) -> Vec<&Measurement> {
         self.results.settings.iter().filter(|measured| requirements.missed_by(measured).is_empty()).collect()
     }
 
-    fn rejected(&self) -> impl Iterator<Item = (&Measurement, Vec<String>)> {
-        let judged = self.results.settings.iter().map(|measured| (measured, self.requirements.missed_by(measured)));
-        judged.filter(|(_, missed)| !missed.is_empty())
+    /// Returns each rejected setting, with its mean latency if it was measured, and the reasons.
+    fn rejected(&self) -> impl Iterator<Item = (QuorumSetting, Option<f64>, Vec<String>)> {
+        let Results { spec, settings: measured, complete, .. } = &self.results;
+        let judged = measured.iter().map(|measured| {
+            (measured.setting, measured.mean_ms.map(|mean| mean.value), self.requirements.missed_by(measured))
+        });
+
+        let mut skipped = if *complete { spec.settings() } else { Vec::new() };
+        skipped.retain(|setting| measured.iter().all(|measured| measured.setting != *setting));
+        let skipped = skipped.into_iter().map(|setting| match self.requirements.reasons_to_skip(spec, setting) {
+            reasons if reasons.is_empty() => {
+                (setting, None, vec!["not measured; give `tune` these requirements".into()])
+            }
+            reasons => (setting, None, reasons),
+        });
+        judged.chain(skipped).filter(|(.., missed)| !missed.is_empty())
+    }
+
+    fn rejected_table(&self) -> Option<Table> {
+        let row = |(setting, mean, missed): (QuorumSetting, _, Vec<String>)| {
+            vec![setting.to_string(), time(mean), missed.join("; ")]
+        };
+        let rows: Vec<_> = self.rejected().map(row).enumerate().collect();
+        (!rows.is_empty()).then(|| Table { header: vec!["SETTING", "MEAN", "REJECTED FOR"], rows })
+    }
+
+    /// Returns the advice to keep a setting, if it is the bucket's.
+    fn advice_to_keep(&self, measured: &Measurement) -> Option<String> {
+        let bucket = self.bucket.as_ref().filter(|bucket| bucket.setting == Some(measured.setting))?;
+        Some(format!("Keep {} for bucket {}", measured.setting, bucket.name))
+    }
+
+    fn to_verdict(&self, recommended: Option<&Measurement>) -> Verdict {
+        let (heading, command, remarks) = match recommended {
+            Some(measured) => {
+                let Instructions { bucket, mut conditions, .. } = self.instructions(measured);
+                conditions.extend(self.alternative_for_a_lost_node(measured));
+                match self.advice_to_keep(measured) {
+                    Some(keep) => (keep, None, conditions),
+                    None => (format!("Use {}", measured.setting), Some(bucket), conditions),
+                }
+            }
+            None => ("No setting qualifies".to_owned(), None, vec![format!("Next: {}.", self.remedy())]),
+        };
+        Verdict {
+            heading,
+            requirements: self.describe_requirements(),
+            command,
+            remarks,
+            rejected: self.rejected_table(),
+        }
     }
 
     fn current(&self) -> Option<&Measurement> {
@@ -108,8 +174,8 @@ impl Advice {
 
     fn to_json(&self, recommended: Option<&Measurement>) -> Value {
         let qualifying: Vec<_> = self.qualifying(&self.requirements).iter().map(|measured| measured.setting).collect();
-        let explain = |measured: &Measurement, reasons| json!({ "setting": measured.setting, "reasons": reasons });
-        let rejected: Vec<_> = self.rejected().map(|(measured, reasons)| explain(measured, reasons)).collect();
+        let explain = |setting: QuorumSetting, reasons| json!({ "setting": setting, "reasons": reasons });
+        let rejected: Vec<_> = self.rejected().map(|(setting, _, reasons)| explain(setting, reasons)).collect();
 
         let mut document = json!({
             "recommended": recommended.map(|measured| measured.setting),
@@ -123,26 +189,23 @@ impl Advice {
         });
         if let Some(bucket) = &self.bucket {
             document["inputs"] = bucket.inputs.clone();
-            document["current"] = json!(self.current().map(|now| explain(now, self.requirements.missed_by(now))));
+            document["current"] =
+                json!(self.current().map(|now| explain(now.setting, self.requirements.missed_by(now))));
         }
         document
     }
 
     fn to_text(&self, recommended: Option<&Measurement>, wide: bool) -> String {
-        let row = |(measured, missed): (&Measurement, Vec<String>)| {
-            vec![measured.setting.to_string(), time(measured.mean_ms.map(|mean| mean.value)), missed.join("; ")]
-        };
-        let rows: Vec<_> = self.rejected().map(row).enumerate().collect();
-        let rejected = (!rows.is_empty()).then(|| Table { header: vec!["SETTING", "MEAN", "REJECTED FOR"], rows });
+        let rejected = self.rejected_table();
         let Some(measured) = recommended else { return rejected.map(render).unwrap_or_default() };
 
-        let heading = match (&self.bucket, self.current()) {
-            (Some(bucket), Some(current)) if current.setting == measured.setting => {
+        let heading = match self.advice_to_keep(measured) {
+            Some(keep) => {
                 let conditions: String =
                     self.instructions(measured).conditions.iter().map(|text| paragraph(text)).collect();
-                format!("Keep {} for bucket {}.\n{conditions}", measured.setting, bucket.name)
+                format!("{keep}.\n{conditions}")
             }
-            _ => format!("Use {}:\n{}", measured.setting, self.instructions(measured)),
+            None => format!("Use {}:\n{}", measured.setting, self.instructions(measured)),
         };
         let survival = tables::survival(measured.survives, measured.setting.replicas.regions() > 1);
         let sections = [
@@ -150,10 +213,10 @@ impl Advice {
             self.comparison(measured),
             render_optional(tables::regions([measured], wide)),
             render_optional(Some(survival)),
-            self.alternative_for_a_lost_node(measured),
+            self.alternative_for_a_lost_node(measured).as_deref().map(paragraph).unwrap_or_default(),
             "\nQualifying settings, fastest first:\n".to_owned(),
             render(tables::settings(self.qualifying(&self.requirements), wide)),
-            LEGEND.to_owned(),
+            legend(),
             render_optional(rejected),
         ];
         sections.concat()
@@ -173,7 +236,7 @@ impl Advice {
             ];
             let mut cells = vec![name.to_owned(), measured.setting.to_string()];
             cells.extend(latencies.map(time));
-            cells.push(percent(measured.stale.share));
+            cells.push(tables::stale(measured));
             cells
         };
         let rows = [("current", current), ("advised", recommended)].map(row).into_iter().enumerate().collect();
@@ -188,9 +251,9 @@ impl Advice {
     }
 
     /// Names the advice for a user who needs every request to succeed while a node is down, if `recommended` fails some.
-    fn alternative_for_a_lost_node(&self, recommended: &Measurement) -> String {
+    fn alternative_for_a_lost_node(&self, recommended: &Measurement) -> Option<String> {
         if serves_without_a_node(recommended) {
-            return String::new();
+            return None;
         }
 
         let mut stricter = self.requirements;
@@ -203,7 +266,7 @@ impl Advice {
             }
             None => "relax another requirement or measure other settings".to_owned(),
         };
-        paragraph(&format!(
+        Some(format!(
             "This setting can fail requests while one node is down, even for a restart. To avoid that (--survive node), \
              {alternative}."
         ))

@@ -10,14 +10,14 @@ use super::question::{self, Question};
 use super::requirements::RequirementArgs;
 use super::spec_args::{ClusterArgs, CommonArgs};
 use super::workload_args::WorkloadArgs;
-use crate::cli::lab::report::RESULTS_FILE;
+use crate::cli::lab::report::{PAGE_FILE, RESULTS_FILE};
 use crate::cli::lab::results::Results;
-use crate::cli::lab::spec::Survival;
 use crate::cli::support::output::{Failure, Format};
 use crate::cli::support::text_file;
 
 pub(super) const HELP: &str = "\
-With --regions or --nodes, it simulates that cluster first. Otherwise it uses the results of an earlier run.
+With --regions or --nodes, it simulates that cluster first. Otherwise it uses the results of an earlier run, and puts its
+advice at the top of their report. The losses that `quorate lab tune` required stay required, unless a flag replaces them.
 
 It recommends the qualifying setting with the lowest mean latency for the workload's mix of reads and writes. Of those
 that tie, it takes the least stale. With regions, the clients of each region must be within the limits, except while all
@@ -66,7 +66,7 @@ pub(super) struct AdviseArgs {
 }
 
 pub(super) async fn advise(args: AdviseArgs) -> Result<(), Failure> {
-    let results = match args.cluster {
+    let (results, directory) = match args.cluster {
         Some(cluster) => {
             let mut spec = question::base_spec();
             cluster.apply(&mut spec);
@@ -78,17 +78,19 @@ pub(super) async fn advise(args: AdviseArgs) -> Result<(), Failure> {
                 out: args.out.unwrap_or_else(|| DEFAULT_OUT.into()),
             };
             question.apply(&mut spec)?;
-            question.simulate(spec).await?
+            let settings = spec.settings();
+            (question.simulate(spec, &settings, |_| ()).await?, Some(question.out))
         }
         None if args.common.is_some() || args.workload.is_some() || args.out.is_some() => {
             let text = "the flags describe a new simulation, but not its cluster";
             let next = "add --regions or --nodes, or give only requirements to judge an earlier run";
             return Err(Failure::usage(text, next));
         }
-        None => load(&args.results)?,
+        None => (load(&args.results)?, Some(args.results).filter(|path| path.join(PAGE_FILE).exists())),
     };
 
-    Advice::new(results, args.requirements.resolve(Survival::default()), None).show(args.output)
+    let requirements = args.requirements.resolve(results.required.unwrap_or_default());
+    Advice::new(results, requirements, None).show(args.output, directory.as_deref())
 }
 
 fn load(path: &Path) -> Result<Results, Failure> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::cli::lab::stats::Proportion;
 use crate::cli::support::args::AdminArgs;
 use crate::cli::support::connect::{admin_and_data_client, member_clients};
 use crate::cli::support::output::{Exit, Failure, note};
@@ -40,6 +41,23 @@ pub(super) struct MemberReport {
     pub(super) commit_time: Option<Duration>,
     /// The bucket's requests that the member has received since it started.
     pub(super) requests: f64,
+    pub(super) samples: ReadSamples,
+}
+
+/// The bucket's reads that a member has sampled since it started. A member of release 0.8.0 reports none.
+pub(super) struct ReadSamples {
+    /// The number of reads up to each time after a write, as [`Series::buckets`] returns it.
+    ages: BTreeMap<u64, f64>,
+    pub(super) checked: u64,
+    pub(super) stale: u64,
+}
+
+impl ReadSamples {
+    /// Counts the reads that came at most `age` after a write. `Duration::MAX` counts all.
+    pub(super) fn not_older_than(&self, age: Duration) -> u64 {
+        let bound = if age == Duration::MAX { f64::INFINITY } else { age.as_secs_f64() };
+        self.ages.get(&bound.to_bits()).map_or(0, |count| *count as u64)
+    }
 }
 
 impl ClusterReports {
@@ -81,6 +99,15 @@ impl ClusterReports {
 
         Ok(Self { bucket: details, regions, statistics, hot, members: members.into_iter().flatten().collect() })
     }
+
+    /// Returns the stale share of the checked reads, in one region or in all.
+    pub(super) fn stale_reads(&self, region: Option<&str>) -> Proportion {
+        let members = self.members.iter().filter(|member| region.is_none_or(|region| member.region == region));
+        let add =
+            |(stale, checked), member: &MemberReport| (stale + member.samples.stale, checked + member.samples.checked);
+        let (stale, checked) = members.fold((0, 0), add);
+        Proportion::new(stale, checked)
+    }
 }
 
 impl MemberReport {
@@ -108,6 +135,11 @@ impl MemberReport {
             round_trips,
             commit_time: Duration::try_from_secs_f64(commits("sum") / commits("count")).ok(),
             requests: requests("quorate_bucket_reads_total") + requests("quorate_bucket_writes_total"),
+            samples: ReadSamples {
+                ages: series.buckets("quorate_bucket_read_after_write_seconds", &[("bucket", bucket.as_str())]),
+                checked: requests("quorate_bucket_checked_reads_total") as u64,
+                stale: requests("quorate_bucket_stale_reads_total") as u64,
+            },
         })
     }
 }

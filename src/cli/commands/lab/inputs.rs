@@ -7,6 +7,7 @@ use serde::Serialize;
 use super::cluster_regions::unsupported;
 use super::cluster_reports::{ClusterReports, MemberReport};
 use super::question::Question;
+use super::read_timing::ReadTiming;
 use super::render;
 use super::traffic::Traffic;
 use crate::cli::lab::report::format::percent;
@@ -15,6 +16,7 @@ use crate::cli::lab::spec::{
     ClientRegion, KeyDistribution, Kind, MAX_NODES, MAX_ROUND_TRIP, QuorumSetting, ReadRepair, RegionName, Replicas,
     RoundTrips, Share, Size, Spec, Survival, Switch, Time, Topology, list_names,
 };
+use crate::cli::lab::stats::Proportion;
 use crate::cli::support::output::Failure;
 use crate::kv::admin::BucketView;
 
@@ -203,7 +205,7 @@ impl Inputs {
         let mut rate = Found::default(workload.rate, IDLE);
         let mut keys = Found::default(workload.keys, IDLE);
         let mut distribution = Found::default(workload.distribution, IDLE);
-        if let Some(traffic) = traffic {
+        if let Some(traffic) = &traffic {
             let (simulated_rate, simulated_keys) = traffic.scaled(flags.rate.is_none() && flags.keys.is_none());
             let detail =
                 format!("{} reads and {} writes in the last {} s", traffic.reads, traffic.writes, traffic.seconds);
@@ -220,6 +222,8 @@ impl Inputs {
             distribution = Found::in_cluster(KeyDistribution::UNIFORM, "the number of keys stands for the skew");
         }
         workload.reads = self.choose("reads", flags.reads, reads);
+        let follows = self.reads_after_writes(reports, traffic.as_ref());
+        workload.read_after_write = self.choose("read-after-write", flags.read_after_write, follows);
         workload.rate = self.choose("rate", flags.rate, rate);
         workload.keys = self.choose("keys", flags.keys, keys);
         workload.distribution = self.choose("distribution", flags.distribution, distribution);
@@ -233,6 +237,25 @@ impl Inputs {
         };
         workload.value_size = self.choose("value-size", flags.value_size, value_size);
         self.spec.workload = workload;
+    }
+
+    fn reads_after_writes(&self, reports: &ClusterReports, traffic: Option<&Traffic>) -> Found<Share> {
+        let timing = ReadTiming::of(reports, &self.spec, self.current_setting(reports));
+        let share = timing.share(traffic);
+        let Proportion { count, samples, .. } = timing.close;
+        if samples == 0 {
+            return Found::default(
+                share,
+                "no node has sampled a read (node.staleness.sample), so this is the worst case",
+            );
+        }
+
+        let when = if timing.window == Duration::MAX {
+            "soon after".into()
+        } else {
+            format!("within {} of", Time(timing.window))
+        };
+        Found::in_cluster(share, format!("at most; {count} of {samples} sampled reads came {when} a write"))
     }
 }
 

@@ -27,7 +27,7 @@ pub(super) struct ExistingBucket {
 #[derive(Serialize)]
 pub(super) struct Instructions {
     /// The command that configures a bucket.
-    bucket: String,
+    pub(super) bucket: String,
     /// Requirements of the result that no bucket setting can meet.
     pub(super) conditions: Vec<String>,
     /// The command that starts a cluster with the measured regions, if `quorate dev` can.

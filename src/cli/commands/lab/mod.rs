@@ -8,6 +8,7 @@ mod inputs;
 mod instructions;
 mod predict;
 mod question;
+mod read_timing;
 mod requirements;
 mod run;
 mod runner;
@@ -20,6 +21,7 @@ use clap::{Args, Subcommand};
 use comfy_table::Cell;
 
 use crate::cli::lab::report::tables::{self, Table};
+use crate::cli::lab::results::BEST_RULE;
 use crate::cli::lab::spec::QuorumSetting;
 use crate::cli::support::output::{Failure, OutputStyle, table};
 
@@ -64,13 +66,17 @@ pub(super) async fn lab(args: LabArgs) -> Result<(), Failure> {
     }
 }
 
-/// The text below a table of settings. The report explains every column.
-const LEGEND: &str = "\
-* best trade-off of MEAN and STALE; differences within the 95% CI are ties
+/// Returns the text below a table of settings. The report explains every column.
+fn legend() -> String {
+    let best = OutputStyle::stdout().wrapped(&format!("* best trade-off: {BEST_RULE}"), 0);
+    format!(
+        "{best}
 MEAN: latency of a request, for this mix of reads and writes
-STALE: share of the successful reads that missed an acknowledged write
+STALE: share of reads that missed an acknowledged write; never if none can
 AVAILABLE: share of all requests that succeeded
-";
+"
+    )
+}
 
 /// Renders a table that only some experiments have, after an empty line.
 fn render_optional(table: Option<Table>) -> String {

@@ -7,7 +7,7 @@ use super::runner::{Nodes, measure_and_save};
 use super::spec_args::{CommonArgs, Preset};
 use super::workload_args::WorkloadArgs;
 use crate::cli::lab::results::Results;
-use crate::cli::lab::spec::{Share, Spec, Time, Workload};
+use crate::cli::lab::spec::{QuorumSetting, Share, Spec, Time, Workload};
 use crate::cli::support::output::Failure;
 
 /// The heading of the simulation's flags in the help.
@@ -70,9 +70,14 @@ impl Question {
         Time(recoveries.fold(Duration::from_secs_f64(seconds.ceil().min(MAX_SECONDS)), Duration::max))
     }
 
-    /// Measures every setting of a checked spec, and saves the results.
-    pub(super) async fn simulate(&self, spec: Spec) -> Result<Results, Failure> {
-        let (results, ended) = Box::pin(measure_and_save(spec, &Nodes::Simulated, &self.out)).await;
+    /// Measures settings of a checked spec, and saves the results after `amend` has added to them.
+    pub(super) async fn simulate(
+        &self,
+        spec: Spec,
+        settings: &[QuorumSetting],
+        amend: impl FnOnce(&mut Results),
+    ) -> Result<Results, Failure> {
+        let (results, ended) = Box::pin(measure_and_save(spec, settings, &Nodes::Simulated, &self.out, amend)).await;
         ended?;
         Ok(results)
     }

@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::cli::lab::report::format::{estimate, percent, time};
 use crate::cli::lab::results::{ClientResults, Measurement};
-use crate::cli::lab::spec::{Loss, Share, Survival, Time};
+use crate::cli::lab::spec::{Loss, QuorumSetting, Share, Spec, Survival, Time};
 use crate::cli::lab::stats::{Latency, to_ms};
 
 #[derive(Args, Clone, Copy, Debug)]
@@ -85,6 +85,43 @@ impl Requirements {
         missed
     }
 
+    /// Returns the reasons why a setting cannot be the advice, whatever a simulation would show.
+    pub(super) fn reasons_to_skip(&self, spec: &Spec, setting: QuorumSetting) -> Vec<String> {
+        let mut reasons = self.missed_by_levels(spec, setting);
+        let is_enough = |other: &QuorumSetting| {
+            *other != setting
+                && (other.sloppy, other.read_repair) == (setting.sloppy, setting.read_repair)
+                && other.is_no_stronger_than(setting)
+                && other.is_always_fresh(&spec.homes())
+                && self.missed_by_levels(spec, *other).is_empty()
+        };
+        if reasons.is_empty() {
+            let weaker = spec.settings().into_iter().find(is_enough);
+            reasons.extend(weaker.map(|other| format!("waits for more replicas than R={} W={}", other.r, other.w)));
+        }
+        reasons
+    }
+
+    /// Describes each requirement that a setting misses by counting replicas.
+    fn missed_by_levels(&self, spec: &Spec, setting: QuorumSetting) -> Vec<String> {
+        let mut missed = self.losses_not_survived(Survival::of(spec, setting));
+        if self.stale.is_some_and(|limit| limit.fraction() == 0.0) && !setting.is_always_fresh(&spec.homes()) {
+            missed.push(can_miss_a_write(setting));
+        }
+        missed
+    }
+
+    /// Returns whether the cluster has too few regions for any levels to survive the required loss of one.
+    pub(super) fn needs_third_region(&self, spec: &Spec) -> bool {
+        let Survival { data, reads, writes } = self.survives;
+        let mut all_levels = spec.clone();
+        (all_levels.sweep.r, all_levels.sweep.w) = Default::default();
+        let is_ruled_out = |setting| !self.missed_by_levels(spec, setting).is_empty();
+        data.max(reads).max(writes) == Loss::Region
+            && spec.region_sizes().len() < 3
+            && all_levels.settings().into_iter().all(is_ruled_out)
+    }
+
     fn losses_not_survived(&self, survived: Survival) -> Vec<String> {
         let required = self.survives;
         let mut missed = Vec::new();
@@ -152,10 +189,13 @@ fn too_stale(measured: &Measurement, limit: f64) -> Option<String> {
     }
 
     if limit == 0.0 {
-        let cause = if measured.setting.sloppy { "a sloppy quorum" } else { "quorums that do not overlap" };
-        return Some(format!("{cause} can miss a write"));
+        return Some(can_miss_a_write(measured.setting));
     }
     (measured.stale.ci95[1] > limit).then(|| format!("too few reads to confirm stale {}", estimate(measured.stale)))
+}
+
+fn can_miss_a_write(setting: QuorumSetting) -> String {
+    format!("{} can miss a write", if setting.sloppy { "a sloppy quorum" } else { "quorums that do not overlap" })
 }
 
 /// Returns the results of the region with the highest cost, and a suffix that names it. Without regions, returns all.

@@ -8,7 +8,7 @@ use super::cluster_regions::ClusterRegions;
 use super::runner::{Nodes, measure_and_save};
 use super::spec_args::{SpecArgs, set};
 use super::workload_args::WorkloadArgs;
-use super::{DEFAULT_OUT, LEGEND, render, render_guarantees, render_optional};
+use super::{DEFAULT_OUT, legend, render, render_guarantees, render_optional};
 use crate::cli::lab::report::tables;
 use crate::cli::lab::results::{Engine, Results};
 use crate::cli::lab::spec::Spec;
@@ -133,7 +133,8 @@ pub(super) async fn run(args: &RunArgs) -> Result<(), Failure> {
         (None, Engine::Real) => Nodes::Real,
         (None, _) => Nodes::Simulated,
     };
-    let (results, ended) = Box::pin(measure_and_save(spec, &nodes, &args.out)).await;
+    let settings = spec.settings();
+    let (results, ended) = Box::pin(measure_and_save(spec, &settings, &nodes, &args.out, |_| ())).await;
 
     // Print the results even if the run stopped early or they cannot be saved.
     if !results.settings.is_empty() {
@@ -151,7 +152,7 @@ fn show(results: &Results, format: Option<Format>) -> Result<(), Failure> {
     let regions = render_optional(tables::regions(&results.settings, wide));
     let guarantees = render_guarantees(results.settings.iter().map(|measured| measured.setting));
     let faults = render_optional(tables::faults(results));
-    print(format!("{settings}{LEGEND}{regions}{guarantees}{faults}"))?;
+    print(format!("{settings}{}{regions}{guarantees}{faults}", legend()))?;
     note(&results.conditions());
     note(&results.limits());
     Ok(())

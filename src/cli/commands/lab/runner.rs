@@ -41,9 +41,15 @@ pub(super) enum Nodes<'a> {
     Existing(&'a ConnectionArgs, Vec<Endpoint>),
 }
 
-/// Measures every setting, and writes the results to `out`. Returns those that have finished, and the failure or signal
-/// that prevented the rest.
-pub(super) async fn measure_and_save(spec: Spec, nodes: &Nodes<'_>, out: &Path) -> (Results, Result<(), Failure>) {
+/// Measures the settings, lets `amend` add to the results, and writes them to `out`. Returns those that have finished, and
+/// the failure or signal that prevented the rest.
+pub(super) async fn measure_and_save(
+    spec: Spec,
+    settings: &[QuorumSetting],
+    nodes: &Nodes<'_>,
+    out: &Path,
+    amend: impl FnOnce(&mut Results),
+) -> (Results, Result<(), Failure>) {
     let engine = match nodes {
         Nodes::Simulated => Engine::Sim,
         Nodes::Real => Engine::Real,
@@ -54,18 +60,19 @@ pub(super) async fn measure_and_save(spec: Spec, nodes: &Nodes<'_>, out: &Path) 
         Failure::general(text, "choose another directory with --out")
     };
     if let Err(error) = report::prepare(out) {
-        return (Results::new(engine, spec, Vec::new()), Err(unwritable(error)));
+        return (Results::new(engine, spec, Vec::new(), settings.len()), Err(unwritable(error)));
     }
 
     // The simulator keeps virtual time, so its results do not depend on the build.
     if engine != Engine::Sim {
         warn_if_unoptimised("which raises the measured latencies");
-    } else if simulated_requests(&spec) > LONG_SIMULATION {
+    } else if simulated_requests(&spec, settings) > LONG_SIMULATION {
         warn_if_unoptimised("so this run will take minutes");
     }
 
-    let (measurements, ended) = measure_all(&spec, nodes).await;
-    let results = Results::new(engine, spec, measurements);
+    let (measurements, ended) = measure_all(&spec, settings, nodes).await;
+    let mut results = Results::new(engine, spec, measurements, settings.len());
+    amend(&mut results);
     if !results.settings.is_empty() {
         if let Err(error) = report::write(&results, out) {
             return (results, Err(unwritable(error)));
@@ -75,10 +82,13 @@ pub(super) async fn measure_and_save(spec: Spec, nodes: &Nodes<'_>, out: &Path) 
     (results, ended)
 }
 
-async fn measure_all(spec: &Spec, nodes: &Nodes<'_>) -> (Vec<Measurement>, Result<(), Failure>) {
+async fn measure_all(
+    spec: &Spec,
+    settings: &[QuorumSetting],
+    nodes: &Nodes<'_>,
+) -> (Vec<Measurement>, Result<(), Failure>) {
     let env = Env::real();
     let stop = CancellationToken::new();
-    let settings = spec.settings();
     let mut signals = match Signals::for_terminal() {
         Ok(signals) => signals,
         Err(failure) => return (Vec::new(), Err(failure)),
@@ -89,7 +99,7 @@ async fn measure_all(spec: &Spec, nodes: &Nodes<'_>) -> (Vec<Measurement>, Resul
         on_signal.cancel();
     });
     let progress = progress_bar(settings.len());
-    let mut runner = Runner { spec, settings: &settings, env, stop: &stop, progress, finished: Vec::new() };
+    let mut runner = Runner { spec, settings, env, stop: &stop, progress, finished: Vec::new() };
     let ended = match nodes {
         Nodes::Simulated => runner.simulated().await,
         Nodes::Real => runner.real().await,

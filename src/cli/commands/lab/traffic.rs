@@ -20,6 +20,8 @@ const READ_TOLERANCE: f64 = 0.95;
 pub(super) struct Traffic {
     /// Without those that a client sends before a write.
     pub(super) reads: u64,
+    /// With them.
+    all_reads: u64,
     pub(super) writes: u64,
     pub(super) seconds: u64,
     /// Whether the writes are single requests.
@@ -49,6 +51,7 @@ impl Traffic {
         let keys = statistics.keys.max(hot_counts.len() as u64).max(1);
         Some(Self {
             reads,
+            all_reads: statistics.reads,
             writes: statistics.writes,
             seconds: statistics.seconds.max(1),
             is_raw,
@@ -60,6 +63,23 @@ impl Traffic {
 
     pub(super) fn rate(&self) -> f64 {
         (self.reads + self.writes) as f64 / self.seconds as f64
+    }
+
+    /// Returns the writes per second to the key of an average request.
+    pub(super) fn writes_per_key(&self) -> f64 {
+        self.writes as f64 / self.seconds as f64 * self.collision_chance
+    }
+
+    /// Returns the reads that the nodes count for each one of the application.
+    pub(super) fn all_reads_per_read(&self) -> f64 {
+        (self.all_reads as f64 / self.reads.max(1) as f64).max(1.0)
+    }
+
+    /// Returns one second of requests to equally busy keys.
+    #[cfg(test)]
+    pub(super) fn even(reads: u64, writes: u64, keys: u64) -> Self {
+        let collision_chance = 1.0 / keys as f64;
+        Self { reads, all_reads: reads, writes, seconds: 1, is_raw: false, keys, hottest_share: None, collision_chance }
     }
 
     /// Returns the share of reads. It stays between 1% and 99.9%, so that a simulation has both reads and writes.
@@ -130,17 +150,7 @@ mod tests {
             (10_000, 2, (5000, 1)),
             (10, 1_000_000, (100, 2000)),
         ] {
-            let collision_chance = 1.0 / keys as f64;
-            let traffic = Traffic {
-                reads: rate,
-                writes: 0,
-                seconds: 1,
-                is_raw: false,
-                keys,
-                hottest_share: None,
-                collision_chance,
-            };
-            assert_eq!(traffic.scaled(true), expected, "{rate} a second, {keys} keys");
+            assert_eq!(Traffic::even(rate, 0, keys).scaled(true), expected, "{rate} a second, {keys} keys");
         }
     }
 }

@@ -14,6 +14,7 @@ use super::question::{self, Question};
 use super::requirements::RequirementArgs;
 use super::spec_args::CommonArgs;
 use super::workload_args::WorkloadArgs;
+use crate::cli::lab::results::Results;
 use crate::cli::lab::spec::Share;
 use crate::cli::support::args::AdminArgs;
 use crate::cli::support::object_io::parse_bucket;
@@ -21,7 +22,7 @@ use crate::cli::support::output::{Failure, Format, note, print};
 use crate::protocol::quorum::Level;
 
 pub(super) const HELP: &str = "\
-It reads the regions, round trips, flush times and the bucket's requests of the last minute from the nodes, and sends no
+It reads the regions, round trips, flush times, the bucket's requests and its sampled reads from the nodes, and sends no
 test load. It prints these inputs, simulates the alternatives to the bucket's setting, and chooses as `quorate lab
 advise` does. It changes nothing. A flag replaces an input, and run-spec.toml in --out has all of them.
 
@@ -71,7 +72,7 @@ pub(super) async fn tune(args: TuneArgs) -> Result<(), Failure> {
         print(format!("{}\n", inputs.render()))?;
     }
 
-    let baseline = inputs.current_survival(&reports);
+    let requirements = requirements.resolve(inputs.current_survival(&reports));
     let view = &reports.bucket.view;
     let uses_fallbacks = view.sloppy || matches!(view.w.parse(), Ok(Level::Any));
     let listed = reports.regions.keys().find(|region| reports.bucket.view.regions.contains_key(*region));
@@ -85,6 +86,15 @@ pub(super) async fn tune(args: TuneArgs) -> Result<(), Failure> {
         inputs: json!(inputs.rows),
     };
 
-    let results = question.simulate(inputs.spec).await?;
-    Advice::new(results, requirements.resolve(baseline), Some(bucket)).show(format)
+    // Counting replicas rules out many settings, which then need no simulation.
+    let mut settings = inputs.spec.settings();
+    settings.retain(|other| setting == Some(*other) || requirements.reasons_to_skip(&inputs.spec, *other).is_empty());
+    let amend = |results: &mut Results| {
+        results.required = Some(requirements.survives);
+        if let Some(current) = setting {
+            results.include_observed(current, |region| reports.stale_reads(region));
+        }
+    };
+    let results = question.simulate(inputs.spec, &settings, amend).await?;
+    Advice::new(results, requirements, Some(bucket)).show(format, Some(&question.out))
 }

@@ -30,6 +30,9 @@ pub(super) struct WorkloadArgs {
     /// Percentage of requests that are reads, not counting those with which a client prepares a write. Default: 70%.
     #[arg(long, value_name = "PERCENT", value_parser = read_share)]
     pub(super) reads: Option<Share>,
+    /// Percentage of the reads that follow a write to their key at once, from another region if one has clients. Default: 0%.
+    #[arg(long, value_name = "PERCENT")]
+    pub(super) read_after_write: Option<Share>,
     /// Number of keys. Default: 100.
     #[arg(long)]
     pub(super) keys: Option<usize>,
@@ -66,6 +69,7 @@ impl WorkloadArgs {
         set(&mut spec.workload.duration, self.duration);
         set(&mut spec.workload.rate, self.rate);
         set(&mut spec.workload.reads, self.reads);
+        set(&mut spec.workload.read_after_write, self.read_after_write);
         set(&mut spec.workload.keys, self.keys);
         set(&mut spec.workload.distribution, self.distribution);
         set(&mut spec.workload.value_size, self.value_size);

@@ -55,6 +55,16 @@ impl Clients {
         region + regions * rng.random_range(0..self.regions[region].len())
     }
 
+    /// Draws a client of another region than that of `client`, or any client if only one region has some.
+    pub(super) fn draw_elsewhere(&self, client: usize, rng: &mut StdRng) -> usize {
+        loop {
+            let other = self.draw(rng);
+            if self.regions.len() == 1 || self.region(other) != self.region(client) {
+                return other;
+            }
+        }
+    }
+
     pub(super) fn region(&self, client: usize) -> usize {
         client % self.regions.len()
     }

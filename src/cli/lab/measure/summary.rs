@@ -41,7 +41,7 @@ pub(super) fn summarize(
         setting: plan.setting,
         best: false,
         survives: Survival::default(),
-        quorums_overlap: false,
+        is_always_fresh: false,
         mean_ms: all.mean(),
         read_ms: latency(all.reads()),
         write_ms: latency(all.writes()),

@@ -1,10 +1,12 @@
 //! The open-loop workload.
 //!
 //! Requests arrive as a Poisson process. On a fixed schedule, no read would follow a write by less than one interval,
-//! which would hide staleness on fast networks. Every setting gets the same sequence of requests.
+//! which would hide staleness on fast networks. Every setting gets the same sequence of requests. The exception is a
+//! read that follows a write, which is due when that write ends.
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -62,9 +64,9 @@ pub(super) async fn preload(driver: &Driver<'_, impl Target>) -> Result<(), Erro
 
 /// Sends the workload and waits for its last response.
 pub(super) async fn run(driver: &Driver<'_, impl Target>, start: Mono) -> Vec<Sample> {
-    let when_due = async |request: Request| {
+    let when_due = async |(request, readers): (Request, Vec<usize>)| {
         driver.sleep_until(start + request.due).await;
-        request
+        (request, readers)
     };
     let send = async |request: Request| {
         let outcome = if request.is_read {
@@ -78,16 +80,24 @@ pub(super) async fn run(driver: &Driver<'_, impl Target>, start: Mono) -> Vec<Sa
             outcome: outcome.map_err(|error| error.code),
         }
     };
+    let send_and_follow = async |(request, readers): (Request, Vec<usize>)| {
+        let first = send(request).await;
+        let follower = Request { due: driver.now().since(start), is_read: true, ..request };
+        let followers = join_all(readers.into_iter().map(|client| send(Request { client, ..follower }))).await;
+        stream::iter(std::iter::once(first).chain(followers))
+    };
+
     let requests = stream::iter(schedule(driver.plan));
-    requests.then(when_due).map(send).buffer_unordered(MAX_IN_FLIGHT).collect().await
+    requests.then(when_due).map(send_and_follow).buffer_unordered(MAX_IN_FLIGHT).flatten().collect().await
 }
 
-fn schedule(Plan { spec, clients, .. }: &Plan<'_>) -> impl Iterator<Item = Request> {
+/// Returns each request, with the clients that read its key as soon as it ends.
+fn schedule(Plan { spec, clients, .. }: &Plan<'_>) -> impl Iterator<Item = (Request, Vec<usize>)> {
     let workload = &spec.workload;
     let mut rng = StdRng::seed_from_u64(spec.seed);
     let mut due = Duration::ZERO;
     let mix = RequestMix::new(workload.reads.fraction(), workload.keys as u64, workload.distribution);
-    std::iter::from_fn(move || {
+    let requests = std::iter::from_fn(move || {
         due += Duration::from_secs_f64(rng.sample::<f64, _>(Exp1) / f64::from(workload.rate));
         (due < workload.duration.0).then(|| Request {
             due,
@@ -95,6 +105,21 @@ fn schedule(Plan { spec, clients, .. }: &Plan<'_>) -> impl Iterator<Item = Reque
             client: clients.draw(&mut rng),
             key: mix.draw_key(&mut rng) as usize,
         })
+    });
+
+    // A share of the reads is held back until the next write.
+    let mut rng = StdRng::seed_from_u64(!spec.seed);
+    let mut held_back = 0;
+    requests.filter_map(move |request| {
+        if !request.is_read {
+            let readers = (0..std::mem::take(&mut held_back)).map(|_| clients.draw_elsewhere(request.client, &mut rng));
+            return Some((request, readers.collect()));
+        }
+        if held_back < MAX_IN_FLIGHT && rng.random_bool(workload.read_after_write.fraction()) {
+            held_back += 1;
+            return None;
+        }
+        Some((request, Vec::new()))
     })
 }
 

@@ -10,6 +10,8 @@ pub(crate) mod tables;
 use std::path::Path;
 use std::{fs, io};
 
+pub(crate) use page::Verdict;
+
 use super::results::Results;
 
 pub(crate) const RESULTS_FILE: &str = "results.json";
@@ -26,14 +28,20 @@ pub(crate) fn prepare(directory: &Path) -> io::Result<()> {
 
 /// Writes all output files, replacing those of an earlier run.
 pub(crate) fn write(results: &Results, directory: &Path) -> io::Result<()> {
-    let replace = |name: &str, contents: &[u8]| {
-        fs::write(directory.join(TEMPORARY_FILE), contents)?;
-        fs::rename(directory.join(TEMPORARY_FILE), directory.join(name))
-    };
-    replace(RESULTS_FILE, &serde_json::to_vec_pretty(results)?)?;
-    replace("results.csv", &spreadsheet::render(results)?)?;
+    replace(directory, RESULTS_FILE, serde_json::to_vec_pretty(results)?)?;
+    replace(directory, "results.csv", spreadsheet::render(results)?)?;
+    replace(directory, "run-spec.toml", toml::to_string(&results.spec).map_err(io::Error::other)?)?;
+    write_page(results, None, directory)
+}
+
+/// Writes the page and its first chart.
+pub(crate) fn write_page(results: &Results, verdict: Option<Verdict>, directory: &Path) -> io::Result<()> {
     let spec = toml::to_string(&results.spec).map_err(io::Error::other)?;
-    replace("run-spec.toml", spec.as_bytes())?;
-    replace("tradeoff.svg", figures::tradeoff(results).render().map_err(io::Error::other)?.as_bytes())?;
-    replace(PAGE_FILE, page::render(results, &spec).map_err(io::Error::other)?.as_bytes())
+    replace(directory, "tradeoff.svg", figures::tradeoff(results).render().map_err(io::Error::other)?)?;
+    replace(directory, PAGE_FILE, page::render(results, &spec, verdict).map_err(io::Error::other)?)
+}
+
+fn replace(directory: &Path, name: &str, contents: impl AsRef<[u8]>) -> io::Result<()> {
+    fs::write(directory.join(TEMPORARY_FILE), contents)?;
+    fs::rename(directory.join(TEMPORARY_FILE), directory.join(name))
 }

@@ -5,14 +5,38 @@ use html_escape::encode_text;
 use super::chart::{Chart, DrawError, colour};
 use super::figures;
 use super::tables::{self, Table};
-use crate::cli::lab::results::Results;
+use crate::cli::lab::results::{BEST_RULE, Results};
 
-pub(super) fn render(results: &Results, spec: &str) -> Result<String, DrawError> {
+/// The advice with which a page begins.
+pub(crate) struct Verdict {
+    pub(crate) heading: String,
+    pub(crate) requirements: String,
+    /// The command that applies the advice, if it is to change something.
+    pub(crate) command: Option<String>,
+    pub(crate) remarks: Vec<String>,
+    pub(crate) rejected: Option<Table>,
+}
+
+impl Verdict {
+    fn render(self) -> String {
+        let paragraph = |text: &String| format!("<p>{}</p>\n", encode_text(text));
+        let mut html = format!("<section id=\"advice\">\n<h2>{}</h2>\n", encode_text(&self.heading));
+        html += &paragraph(&self.requirements);
+        html.extend(self.command.map(|command| format!("<pre>{}</pre>\n", encode_text(&command))));
+        html.extend(self.remarks.iter().map(paragraph));
+        html.extend(self.rejected.map(|rejected| grid(rejected, |_| String::new())));
+        html + "</section>\n"
+    }
+}
+
+pub(super) fn render(results: &Results, spec: &str, verdict: Option<Verdict>) -> Result<String, DrawError> {
     Ok(format!(
         include_str!("page.html"),
         style = include_str!("page.css"),
         script = include_str!("page.js"),
         name = encode_text(&results.spec.name),
+        verdict = verdict.map(Verdict::render).unwrap_or_default(),
+        best_rule = BEST_RULE,
         summary = encode_text(&results.conditions()),
         limits = encode_text(&results.limits().replace('`', "")),
         choices = choices(results),
@@ -63,13 +87,18 @@ fn figure(chart: &Chart) -> Result<String, DrawError> {
     Ok(format!("<figure>{}</figure>", chart.render()?))
 }
 
-fn table(Table { header, rows }: Table, columns: &[(&str, &str)]) -> String {
+/// Renders a table whose rows follow the selection of settings, and the meaning of its columns.
+fn table(table: Table, columns: &[(&str, &str)]) -> String {
+    let mut html = grid(table, |setting| format!(" data-setting=\"{setting}\"")) + "<dl>\n";
+    html.extend(columns.iter().map(|(heading, meaning)| format!("<dt>{heading}</dt><dd>{meaning}</dd>\n")));
+    html + "</dl>"
+}
+
+fn grid(Table { header, rows }: Table, attributes_of_row: fn(usize) -> String) -> String {
     let mut html = format!("<div class=\"scroll\"><table>\n<tr><th>{}</th></tr>\n", header.join("</th><th>"));
     for (setting, cells) in rows {
         let cells: Vec<_> = cells.iter().map(encode_text).collect();
-        html += &format!("<tr data-setting=\"{setting}\"><td>{}</td></tr>\n", cells.join("</td><td>"));
+        html += &format!("<tr{}><td>{}</td></tr>\n", attributes_of_row(setting), cells.join("</td><td>"));
     }
-    html += "</table></div>\n<dl>\n";
-    html.extend(columns.iter().map(|(heading, meaning)| format!("<dt>{heading}</dt><dd>{meaning}</dd>\n")));
-    html + "</dl>"
+    html + "</table></div>\n"
 }

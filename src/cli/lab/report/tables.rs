@@ -23,14 +23,19 @@ const COLUMNS: [Column<Measurement>; 14] = [
     ("WRITE P50", true, |row| time(row.write_ms.map(|latency| latency.p50))),
     ("WRITE P99", false, |row| time(row.write_ms.map(|latency| latency.p99))),
     ("READS", true, |row| row.stale.samples.to_string()),
-    ("STALE", false, |row| percent(row.stale.share)),
-    ("95% CI", false, |row| interval(row.stale)),
+    ("STALE", false, stale),
+    ("95% CI", false, |row| if row.is_never_stale() { "-".into() } else { interval(row.stale) }),
     ("MAX BEHIND", true, |row| row.max_versions_behind().to_string()),
     ("SIBLINGS", true, |row| percent(row.siblings.share)),
     ("AVAILABLE", false, |row| percent(row.availability.all.share)),
     ("CONVERGED", true, |row| time(row.converge_ms)),
     ("MODEL RMSE", true, |row| percent(row.prediction_rmse)),
 ];
+
+/// Formats a setting's share of stale reads.
+pub(crate) fn stale(measured: &Measurement) -> String {
+    if measured.is_never_stale() { "never".into() } else { percent(measured.stale.share) }
+}
 
 const REGION_CELLS: [Column<ClientResults>; 7] = [
     ("READ P50", true, |row| time(row.read_ms.map(|latency| latency.p50))),
@@ -48,7 +53,10 @@ pub(super) const SETTING_COLUMNS: [(&str, &str); 11] = [
     ("MEAN", "The mean latency of a request, for this workload's shares of reads and writes."),
     ("P50, P99", "The time within which half, or 99%, of the successful requests completed."),
     ("READS", "The number of successful reads."),
-    ("STALE", "The share of them that missed a write acknowledged before they started."),
+    (
+        "STALE",
+        "The share of them that missed a write acknowledged before they started; never if the quorums rule it out.",
+    ),
     ("95% CI", "The confidence interval of that share."),
     ("MAX BEHIND", "The most writes that one read missed."),
     ("SIBLINGS", "The share of reads that returned concurrent versions."),

@@ -107,6 +107,11 @@ impl Spec {
         }
     }
 
+    pub(crate) fn longest_round_trip(&self) -> Duration {
+        let nodes = || 0..self.node_count();
+        nodes().flat_map(|one| nodes().map(move |other| self.round_trip(one, other))).max().unwrap_or_default()
+    }
+
     /// Returns whether a fault names a node or its region.
     pub(crate) fn affects(&self, fault: &Fault, node: usize) -> bool {
         fault.nodes.iter().any(|target| match target {

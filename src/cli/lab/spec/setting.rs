@@ -7,6 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::Replicas;
 use super::values::{ReadRepair, one};
+use crate::kv::context_read::implies;
 use crate::protocol::quorum::Level;
 use crate::protocol::quorum::overlap::overlaps;
 
@@ -125,6 +126,24 @@ impl QuorumSetting {
         } else {
             Overlap::None
         }
+    }
+
+    /// Returns whether no read of clients in the regions `homes` can miss an acknowledged write.
+    pub(crate) fn is_always_fresh(self, homes: &[usize]) -> bool {
+        !self.sloppy && self.overlap(homes) == Overlap::AllRegions
+    }
+
+    /// Returns whether the replicas of the region `home` are enough for a write from there.
+    pub(crate) fn writes_locally(self, home: usize) -> bool {
+        let own = self.replicas.counts().into_iter().enumerate().map(|(region, n)| if region == home { n } else { 0 });
+        self.replicas.need(self.w.level(), home).is_met_by(&own.collect::<Vec<_>>())
+    }
+
+    /// Returns whether this setting has the replicas of `other`, and neither level is stronger.
+    pub(crate) fn is_no_stronger_than(self, other: Self) -> bool {
+        self.replicas == other.replicas
+            && implies(other.r.level(), self.r.level())
+            && implies(other.w.level(), self.w.level())
     }
 
     /// Returns `None` for one region, and for sloppy quorums, whose fallbacks can replace any replica.

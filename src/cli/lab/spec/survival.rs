@@ -2,12 +2,12 @@
 
 use std::fmt::{self, Display};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{QuorumLevel, QuorumSetting, Replicas, Spec};
 
 /// The loss of any one part of a cluster. Surviving one includes surviving the smaller ones.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, clap::ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Loss {
     #[default]
@@ -26,7 +26,7 @@ impl Display for Loss {
 }
 
 /// The largest loss after which each of three things still holds.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Survival {
     /// Every acknowledged write is kept.
     pub(crate) data: Loss,

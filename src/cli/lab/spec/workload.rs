@@ -20,6 +20,8 @@ pub(crate) struct Workload {
     /// Mean requests per second.
     pub(crate) rate: u32,
     pub(crate) reads: Share,
+    /// The share of the reads that follow a write to their key as soon as it ends, from another region if one has clients.
+    pub(crate) read_after_write: Share,
     pub(crate) keys: usize,
     pub(crate) distribution: KeyDistribution,
     pub(crate) value_size: Size,
@@ -61,6 +63,7 @@ impl Default for Workload {
             duration: Time(Duration::from_secs(10)),
             rate: 500,
             reads: Share { percent: 70.0 },
+            read_after_write: Share { percent: 0.0 },
             keys: 100,
             distribution: KeyDistribution::ZIPF,
             value_size: Size(100),
