@@ -1,6 +1,9 @@
 //! `quorate watch`: prints the changes of a key or of a bucket as they happen.
 
-use std::io::{ErrorKind, Write as _};
+use std::fs::File;
+use std::io::{self, ErrorKind, Write as _};
+use std::os::fd::AsFd;
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -33,7 +36,7 @@ Examples:
   quorate watch jobs/17 --count 2                         exit after the next change
   quorate watch carts --cursor now --values               skip the existing keys
   quorate watch carts --prefix JP/ -o json
-  quorate watch carts --cursor-file pos --once            the changes since the last run";
+  quorate watch carts --cursor-file pos --once >>log      the changes since the last run";
 
 #[derive(Args, Debug)]
 pub(super) struct WatchArgs {
@@ -47,7 +50,7 @@ pub(super) struct WatchArgs {
     /// Start at this cursor, or with `now` at the next change.
     #[arg(long, value_name = "CURSOR", allow_hyphen_values = true)]
     cursor: Option<ChangeCursor>,
-    /// Save the cursor in this file, and resume from it if it exists.
+    /// Save the cursor in this file, and resume from it if it exists. The output must be a file or a terminal.
     #[arg(long, value_name = "FILE")]
     cursor_file: Option<PathBuf>,
     /// Include the values of a bucket's changes. Those of a key are always included.
@@ -97,6 +100,7 @@ async fn watch_key(args: WatchArgs) -> Result<(), Failure> {
 }
 
 async fn watch_bucket(args: WatchArgs) -> Result<(), Failure> {
+    let output_file = if args.cursor_file.is_some() { output_to_sync()? } else { None };
     let saved = args.cursor_file.as_deref().map(load_cursor).transpose()?.flatten();
     let default = ChangeOptions::default();
     let options = ChangeOptions {
@@ -128,6 +132,9 @@ async fn watch_bucket(args: WatchArgs) -> Result<(), Failure> {
             break;
         }
         if is_whole && let Some(path) = &args.cursor_file {
+            // After a crash of the machine, the cursor must not be ahead of the output.
+            let synced = output_file.as_ref().map_or(Ok(()), File::sync_data);
+            synced.map_err(stdout_failure)?;
             save_cursor(path, &page.cursor)?;
         }
         left = if args.once && !page.more { 0 } else { left.saturating_sub(page.changes.len()) };
@@ -176,6 +183,23 @@ fn json_line(document: &impl Serialize) -> String {
     serde_json::to_string(document).unwrap_or_default() + "\n"
 }
 
+/// Returns stdout if it is a regular file. Fails for a pipe or socket, which accepts lines that its reader may never process.
+fn output_to_sync() -> Result<Option<File>, Failure> {
+    let stdout = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(stdout_failure)?);
+    let kind = stdout.metadata().map_err(stdout_failure)?.file_type();
+    if kind.is_fifo() || kind.is_socket() {
+        return Err(Failure::usage(
+            "--cursor-file cannot be used with a pipe: if its reader died, the next run would skip the unprocessed changes",
+            "append the output to a file, or let the reader store the cursor lines of -o json and pass one to --cursor",
+        ));
+    }
+    Ok(kind.is_file().then_some(stdout))
+}
+
+fn stdout_failure(error: io::Error) -> Failure {
+    Failure::general(format!("cannot write to stdout: {error}"), "")
+}
+
 fn load_cursor(path: &Path) -> Result<Option<ChangeCursor>, Failure> {
     let unusable = |cause: &dyn std::fmt::Display| {
         Failure::usage(
@@ -200,7 +224,7 @@ fn load_cursor(path: &Path) -> Result<Option<ChangeCursor>, Failure> {
 fn save_cursor(path: &Path, cursor: &ChangeCursor) -> Result<(), Failure> {
     let staged = path.with_added_extension("quorate-tmp");
     let save = || {
-        let mut file = std::fs::File::create(&staged)?;
+        let mut file = File::create(&staged)?;
         file.write_all(format!("{cursor}\n").as_bytes())?;
         file.sync_all()?;
         std::fs::rename(&staged, path)
