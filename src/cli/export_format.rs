@@ -89,7 +89,7 @@ impl LineTally {
     }
 }
 
-/// The settings that a bucket needs to hold the exported keys, where they differ from the defaults, and its indexes.
+/// The settings that decide how a bucket treats its data, where they differ from the defaults, and its indexes.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ExportedSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -102,6 +102,12 @@ pub(crate) struct ExportedSettings {
     max_object: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     max_siblings: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    blind_writes: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    protected: bool,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) indexes: IndexDefinitions,
 }
@@ -111,14 +117,23 @@ impl ExportedSettings {
         let bucket = &details.view;
         let usual = Config::default().node;
         let is_large = bucket.max_value > usual.max_value as u64 || bucket.max_object > usual.max_object as u64;
+        let inherits_blind_writes = bucket.defaults.iter().any(|name| name == "blind_writes");
         Self {
             mode: (bucket.kind() != Some(BucketKind::Siblings)).then(|| bucket.mode.clone()),
             group_by: details.group_by.clone(),
             max_value: is_large.then_some(bucket.max_value),
             max_object: is_large.then_some(bucket.max_object),
             max_siblings: Some(bucket.max_siblings).filter(|max| *max > usual.max_siblings),
+            ttl: bucket.ttl.clone(),
+            blind_writes: (!inherits_blind_writes).then(|| bucket.blind_writes.clone()),
+            protected: details.guard_rails.protected,
             indexes,
         }
+    }
+
+    /// Returns these settings without those that would change how a bucket treats the keys and clients that it already has.
+    pub(crate) fn for_used_bucket(&self) -> Self {
+        Self { group_by: None, ttl: None, blind_writes: None, ..self.clone() }
     }
 
     /// Changes a view as creating the bucket with these settings would.
@@ -131,15 +146,13 @@ impl ExportedSettings {
 
     /// Returns all limits of a bucket.
     #[cfg(feature = "backup")]
-    pub(crate) const fn limits_of(bucket: &BucketView) -> Self {
+    pub(crate) fn limits_of(bucket: &BucketView) -> Self {
         let BucketView { max_value, max_object, max_siblings, .. } = *bucket;
         Self {
-            mode: None,
-            group_by: None,
             max_value: Some(max_value),
             max_object: Some(max_object),
             max_siblings: Some(max_siblings),
-            indexes: IndexDefinitions::new(),
+            ..Self::default()
         }
     }
 

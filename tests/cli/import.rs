@@ -130,7 +130,7 @@ fn bad_rows_are_reported_by_line_and_skipped() {
         "line 5: the header has 2 columns, but this row has 1",
         "line 6: duplicate key \"1\"; keeping the row on line 2",
         "line 7: a key must be",
-        "overwrites any newer writes",
+        "the imported rows remain",
         "line 8: the text is not valid UTF-8",
         "line 9: a quotation mark",
         "line 11: a quotation mark is misplaced or not closed by line 12",
@@ -161,7 +161,7 @@ fn errors_name_their_cause() {
         (1, "b --key id", &long_row(1 << 20), "line 3: the value is"),
         (2, "b --key id", &long_row(13 << 20), "line 3: the row is longer than 12 MiB"),
     ] {
-        let report = stderr(&import(code, base, args, content));
+        let report = stderr(&import(code, base, &format!("{args} --overwrite"), content));
         assert!(report.contains(expected), "{expected}\n{report}");
     }
     let compressed = gzip(&numbered_rows(100));
@@ -218,7 +218,9 @@ async fn binary_keys_siblings_and_expiry_survive_a_copy() {
     for _ in 0..2 {
         let exported = export(first, "b");
         import(0, second, "b", &exported);
-        assert!(export(second, "b") == exported, "the second export differs");
+        let settings = r#""ttl":"7d","blind_writes":"reject""#;
+        let copy = export(second, "b").replace(&format!(r#","bucket":{{{settings}}}"#), "");
+        assert!(copy.replace(&format!("{settings},"), "") == exported, "the second export differs");
         for (id, siblings) in ids.iter().zip(&siblings) {
             let originals = source.get(id.clone(), read(Level::All)).await.unwrap().siblings;
             let copies = target.get(id.clone(), read(Level::Quorum)).await.unwrap().siblings;
@@ -254,7 +256,7 @@ fn without_marks(export: &str, lines: usize) -> String {
 }
 
 #[test]
-fn import_warns_only_if_an_export_lacks_lines() {
+fn import_fails_only_if_an_export_lacks_lines() {
     let (_node, base) = single_node();
     import(0, base, "numbers --key id", numbered_rows(3));
     import(0, base, "letters --key id", "id,name\na,tea\nb,jam\n");
@@ -273,8 +275,8 @@ fn import_warns_only_if_an_export_lacks_lines() {
         ([lines[0], lines[2]].concat(), true),
         (format!("{}{other}", lines[0]), true),
     ] {
-        let plain = import(0, base, "copy -o json", &content);
-        let compressed = import(0, base, "copy -o json --dry-run", gzip(&content));
+        let plain = import(is_incomplete.into(), base, "copy -o json", &content);
+        let compressed = import(is_incomplete.into(), base, "copy -o json --dry-run", gzip(&content));
         for output in [plain, compressed] {
             let report = stderr(&output);
             assert_eq!(report.contains("the file is incomplete"), is_incomplete, "{content}{report}");
@@ -296,7 +298,7 @@ fn an_invalid_sibling_leaves_the_stored_value_unchanged() {
         (vec![format!(r#"{{"value":"{}"}}"#, "x".repeat(1 << 20)); 4].join(","), "line 1: the siblings total"),
     ] {
         let row = format!(r#"{{"key":"k","siblings":[{newest},{{"value":"new"}}]}}"#);
-        let report = stderr(&import(1, base, "b", row));
+        let report = stderr(&import(1, base, "b --overwrite", row));
         assert!(report.contains(expected), "{report}");
         assert_eq!(values(&export(base, "b")), ["old"]);
     }
@@ -364,7 +366,7 @@ fn import_stops_when_the_node_refuses_the_first_part_of_a_collection() {
     expect_exit(0, base, &["bucket", "set", "sets", "mode=linearizable"]);
     import(0, base, "sets", part(0, "old"));
 
-    let mut command = quorate(["import", "sets", "-", "--endpoint", &format!("127.0.0.1:{base}")]);
+    let mut command = quorate(["import", "sets", "-", "--overwrite", "--endpoint", &format!("127.0.0.1:{base}")]);
     let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let input = child.stdin.as_mut().unwrap();
     // This exceeds a pipe's buffer, so the import has fetched the limits when the write returns.

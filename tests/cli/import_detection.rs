@@ -24,7 +24,7 @@ fn assert_keys(base: u16, cases: &[(&str, &str, &[&str])]) {
 }
 
 /// Asserts the exit code and a part of the message for each file, and that none stores a row.
-fn assert_refused(base: u16, cases: &[(i32, &str, &str, &str)]) {
+pub(crate) fn assert_refused(base: u16, cases: &[(i32, &str, &str, &str)]) {
     for (code, flags, content, expected) in cases {
         let report = stderr(&import(*code, base, &format!("refused {flags}"), content));
         assert!(report.contains(expected), "{expected}\n{report}");

@@ -16,6 +16,8 @@ mod examples;
 mod faults;
 mod import;
 mod import_detection;
+mod import_live;
+mod import_migration;
 mod indexes;
 mod lab;
 mod lab_advice;

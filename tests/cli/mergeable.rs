@@ -91,7 +91,8 @@ fn import_restores_an_export_exactly_however_often_it_runs() {
         assert!(exported.lines().count() >= 2, "{exported}");
         std::fs::write(&file, &exported).unwrap();
         for round in 0..3 {
-            expect_exit(0, &format!("import {mode}-copy {}", file.display()));
+            let flags = if round == 2 { " --overwrite" } else { "" };
+            expect_exit(0, &format!("import {mode}-copy {}{flags}", file.display()));
             assert_eq!(stdout(&expect_exit(0, &format!("export {mode}-copy"))), exported, "round {round}");
             if round == 1 {
                 expect_exit(0, &format!("patch {mode}-copy {later_write} --ttl 5m"));
@@ -107,7 +108,7 @@ fn import_restores_an_export_exactly_however_often_it_runs() {
     std::fs::write(file("users.csv"), "id,visits\nada,7\n").unwrap();
     assert!(stderr(&expect_exit(2, &format!("import set {} --key id", file("users.csv")))).contains("mode=map"));
     expect_exit(0, "patch map ada --set old=field --ttl 1h");
-    expect_exit(0, &format!("import map {} --key id -w all", file("users.csv")));
+    expect_exit(0, &format!("import map {} --key id -w all --overwrite", file("users.csv")));
     assert_eq!(stdout(&expect_exit(0, "patch map ada --increment visits=1")), "{\"id\":\"ada\",\"visits\":8}\n");
     assert!(!stdout(&expect_exit(0, "export map --prefix ada")).contains("expires_at"));
 }

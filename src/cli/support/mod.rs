@@ -7,6 +7,7 @@ pub(super) mod credentials;
 pub(super) mod degraded;
 pub(super) mod help;
 pub(super) mod help_groups;
+pub(super) mod json_text;
 pub(super) mod levels;
 pub(super) mod node_views;
 pub(super) mod object_io;

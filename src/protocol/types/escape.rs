@@ -33,6 +33,16 @@ pub(crate) fn rendered(text: &str) -> Cow<'_, str> {
     escape_where(text, |rest, c| is_unprintable(c) && !starts_with_spacing(rest) && !is_colour(rest))
 }
 
+/// Adds an apostrophe wherever a spreadsheet could see a formula in a cell. Some locales split cells at `;`.
+#[cfg(feature = "cli")]
+pub(crate) fn spreadsheet(text: &str) -> String {
+    let guard = |part: &str| {
+        let is_formula = part.trim_start_matches([' ', '"', '\t', '\r', '\n']).starts_with(['=', '+', '-', '@']);
+        if is_formula { format!("'{part}") } else { part.to_owned() }
+    };
+    text.split_inclusive(';').map(guard).collect()
+}
+
 #[cfg(feature = "cli")]
 fn starts_with_spacing(text: &str) -> bool {
     text.starts_with(['\n', '\t']) || text.starts_with("\r\n")

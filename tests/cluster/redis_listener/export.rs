@@ -96,7 +96,7 @@ async fn collections_above_max_value_are_exported_and_imported_in_parts() {
     }
     std::fs::write(&file, exported.trim_end().rsplit_once('\n').unwrap().0).unwrap();
     let cut = run(&["import", "redis1", file.to_str().unwrap(), "--dry-run"]);
-    assert!(stderr(&cut).contains("the file is incomplete"), "{}", stderr(&cut));
+    assert!(!cut.status.success() && stderr(&cut).contains("the file is incomplete"), "{}", stderr(&cut));
     std::fs::write(&file, exported.split_once('\n').unwrap().1).unwrap();
     let headless = run(&["import", "redis2", file.to_str().unwrap()]);
     assert!(!headless.status.success() && stderr(&headless).contains("continues a large collection"));

@@ -6,7 +6,7 @@ use prost::Message;
 
 use super::target::Target;
 use crate::cli::backup::{BackupError, Contents};
-use crate::cli::commands::import::{BATCH_BYTES, Loader};
+use crate::cli::commands::import::{BATCH_BYTES, Loader, OnExisting};
 use crate::datatypes::atomic::{Entry, Register};
 use crate::datatypes::btree::{Root, TreeId};
 use crate::datatypes::redis::paged;
@@ -54,9 +54,9 @@ impl CollectionWriter<'_> {
     }
 
     async fn send(&self, key: &Key, entry: &Entry, root: &Root, tree: String) -> Result<PagesOutcome, BackupError> {
-        let Loader { client, bucket, skips_existing, .. } = self.loader;
+        let Loader { client, bucket, on_existing, .. } = self.loader;
         let key_b64 = to_base64(key.as_bytes());
-        let overwrite = !skips_existing;
+        let overwrite = *on_existing == OnExisting::Overwrite;
         let mut document = PagesDocument { key_b64, tree, pages: Vec::new(), entry_b64: None, overwrite };
         let mut numbers = 0..root.next_page();
         loop {

@@ -10,7 +10,7 @@ use super::collection::CollectionWriter;
 use super::restore_args::RestoreArgs;
 use super::target::{Target, check_row};
 use crate::cli::backup::{BackupError, Contents, Manifest};
-use crate::cli::commands::import::{BATCH_BYTES, Batch, Limits, Loader, Progress, Row, Totals};
+use crate::cli::commands::import::{BATCH_BYTES, Batch, Limits, Loader, OnExisting, Progress, Row, Totals};
 use crate::cli::export_format::ExportedSettings;
 use crate::cli::support::levels::Levels;
 use crate::cli::support::output::Failure;
@@ -40,7 +40,7 @@ pub(super) fn loader<'a>(target: &Target<'_>, retry_for: Duration, env: &'a Env,
         read: levels.read_options(TIMEOUT),
         write: levels.write_options(TIMEOUT),
         retry_for,
-        skips_existing: true,
+        on_existing: OnExisting::Skip,
         env,
         progress,
     }
@@ -80,8 +80,10 @@ pub(super) async fn load(
     if target.is_cache() {
         return Ok(progress.finish());
     }
-    let loader =
-        Loader { skips_existing: !args.overwrite, ..loader(target, args.repository.retry_for, &env, &progress) };
+    let loader = Loader {
+        on_existing: OnExisting::of_restore(args.overwrite),
+        ..loader(target, args.repository.retry_for, &env, &progress)
+    };
     let collections = CollectionWriter { loader: &loader, contents, target };
     let (sender, mut queue) = mpsc::channel(1);
     let reader = Reader {

@@ -11,7 +11,7 @@ use super::target::Target;
 use crate::cli::backup::archive::{ArchiveError, Catalog, KeyState, Moment, Replay};
 use crate::cli::backup::{BackupError, Meter, Repository};
 use crate::cli::commands::dev::ScratchDir;
-use crate::cli::commands::import::{Limits, Loader, Progress, Totals};
+use crate::cli::commands::import::{Limits, Loader, OnExisting, Progress, Totals};
 use crate::cli::support::output::{Failure, note, warn};
 use crate::client::Client;
 use crate::kv::admin::BucketView;
@@ -66,8 +66,10 @@ async fn load(
 ) -> Result<Totals, Failure> {
     let env = Env::real();
     let progress = Progress::for_restore();
-    let loader =
-        Loader { skips_existing: !args.overwrite, ..loader(target, args.repository.retry_for, &env, &progress) };
+    let loader = Loader {
+        on_existing: OnExisting::of_restore(args.overwrite),
+        ..loader(target, args.repository.retry_for, &env, &progress)
+    };
     let limits = Limits::of(view);
     let mut batcher = Batcher::default();
     let mut states = states.fuse();

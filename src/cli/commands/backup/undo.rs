@@ -229,7 +229,7 @@ fn approve(plan: &Plan, args: &UndoArgs) -> Result<(), Failure> {
     note("that includes the good writes of the period; --only-deleted would keep them");
     if let Some(saved) = &plan.saved {
         let file = saved.display();
-        note(&format!("to get the replaced values back, run: quorate import {} {file}", args.bucket));
+        note(&format!("to get the replaced values back, run: quorate import {} {file} --overwrite", args.bucket));
     }
     confirm("Overwrite and delete these keys?", args.yes || args.dry_run || !std::io::stdin().is_terminal())
 }

@@ -7,6 +7,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 use encoding_rs::Encoding;
 
+use super::existing::OnExisting;
 use crate::cli::support::args::ConnectionArgs;
 use crate::cli::support::connect::RoutingArgs;
 use crate::kv::Lifetime;
@@ -14,16 +15,18 @@ use crate::protocol::quorum::Level;
 use crate::protocol::types::parse;
 
 pub(in crate::cli) const IMPORT: &str = "\
-Stores each row as a JSON object, replacing the key's current value. CSV cells stay strings, except with --number and
---null. The format, delimiter, gzip and a BOM are detected. Bad rows and duplicate keys are reported by line and
-skipped, and the exit code is then 1. Importing again creates no siblings, but overwrites any newer writes to the keys
-in the file. It replaces counters, sets and maps too. An export creates its indexes, and a bucket that has no settings,
-with the mode that it came from.
+Stores each row as a JSON object. CSV cells stay strings, except with --number and --null. The format, delimiter, gzip, a
+BOM and the typed JSON of DynamoDB and MongoDB are detected. An export creates its indexes, and gives its settings to a
+bucket that has none.
+
+A key that has a different value keeps it, unless you pass --overwrite. Such rows, bad rows and duplicate keys are reported
+and skipped, and the exit code is then 1, as it is for an export that lacks lines. Importing a file again needs no flag.
 
 Examples:
   quorate import towns data/cities.tsv --key key --number population
   quorate import users users.csv.gz --key id --dry-run
   quorate import cars cars.csv --key '' --null NA         a data frame from R or pandas
+  quorate import users copy.csv --columns id,name,city --key id --escape backslash
   quorate import orders page.json --rows data --key customer.id,number
   quorate import towns towns.jsonl                        restore the output of `quorate export`";
 
@@ -33,7 +36,13 @@ pub(in crate::cli) struct ImportArgs {
     pub(super) bucket: String,
     #[command(flatten)]
     pub(super) file: FileArgs,
-    /// Check the file and write nothing.
+    /// Replace the value of a key that has a different one.
+    #[arg(long)]
+    pub(super) overwrite: bool,
+    /// Skip the keys that have a value, without an error.
+    #[arg(long, conflicts_with = "overwrite")]
+    pub(super) skip_existing: bool,
+    /// Check the file against the bucket, and write nothing.
     #[arg(long)]
     pub(super) dry_run: bool,
     /// Do not create the indexes of an export.
@@ -60,6 +69,16 @@ pub(in crate::cli) struct ImportArgs {
     pub(super) connection: ConnectionArgs,
 }
 
+impl ImportArgs {
+    pub(super) const fn on_existing(&self) -> OnExisting {
+        match (self.overwrite, self.skip_existing) {
+            (true, _) => OnExisting::Overwrite,
+            (_, true) => OnExisting::Skip,
+            _ => OnExisting::Reject,
+        }
+    }
+}
+
 /// The file and how to read it.
 #[derive(Args, Debug, Clone)]
 pub(super) struct FileArgs {
@@ -72,6 +91,10 @@ pub(super) struct FileArgs {
     /// The text between the parts of a key that has several.
     #[arg(long, value_name = "TEXT", default_value = "/", value_parser = NonEmptyStringValueParser::new())]
     pub(super) key_separator: String,
+    /// The names of all columns of a CSV or TSV file that has no header, such as id,name,city.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "key")]
+    #[arg(conflicts_with_all = ["header_line", "rows"])]
+    pub(super) columns: Vec<String>,
     /// The CSV or TSV columns to store as numbers, such as price,stock. The decimal mark is a dot; an empty cell is null.
     #[arg(long, value_name = "COLUMN", requires = "key")]
     pub(super) number: Vec<String>,
@@ -88,6 +111,15 @@ pub(super) struct FileArgs {
     /// Time to live of every value. Default: the bucket's TTL, or the expiry recorded in an export.
     #[arg(long, value_name = "TIME")]
     pub(super) ttl: Option<Lifetime>,
+    /// The column or field with each row's time to live, such as 3600 or 1h. Where it is empty, --ttl applies.
+    #[arg(long, value_name = "COLUMN", requires = "key")]
+    pub(super) ttl_column: Option<String>,
+    /// The column or field with each row's time of expiry, as a Unix time or a date with a time zone.
+    #[arg(long, value_name = "COLUMN", requires = "key", conflicts_with = "ttl_column")]
+    pub(super) expires_column: Option<String>,
+    /// Store the typed JSON of DynamoDB and MongoDB as it is written.
+    #[arg(long, requires = "key")]
+    pub(super) keep_types: bool,
     /// The file's format. Default: detected.
     #[arg(long, ignore_case = true)]
     pub(super) format: Option<FileFormat>,
@@ -106,6 +138,28 @@ pub(super) struct FileArgs {
     /// Treat quotation marks in cells as ordinary characters.
     #[arg(long)]
     pub(super) no_quotes: bool,
+    /// The quotation marks around cells. Default: double, and a cell in single ones is rejected.
+    #[arg(long, value_name = "KIND", conflicts_with = "no_quotes")]
+    pub(super) quote: Option<Quote>,
+    /// Whether a backslash escapes the next character, as in the files of cqlsh. Default: none, and a doubtful row is rejected.
+    #[arg(long, value_name = "KIND")]
+    pub(super) escape: Option<Escape>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(super) enum Quote {
+    #[value(alias = "\"")]
+    Double,
+    #[value(alias = "'")]
+    Single,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(super) enum Escape {
+    #[value(alias = "\\")]
+    Backslash,
+    #[value(name = "none")]
+    Off,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]

@@ -2,7 +2,7 @@
 
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-use super::error::FileError;
+use super::error::{FileError, NO_BREAK_SPACES, RowError};
 use super::input::Input;
 
 pub(super) const WHITESPACE: &[u8] = b" \t\r\n";
@@ -64,6 +64,9 @@ impl Walker {
                     return expected("] to close the array; the file may be truncated");
                 }
                 (_, None) => return expected("} to close the object; the file may be truncated"),
+                (_, Some(0x80..)) if self.input.row_and_next().starts_with(NO_BREAK_SPACES) => {
+                    return Err(FileError::Syntax { line, source: RowError::JsonNoBreakSpace });
+                }
                 (TopLevel, Some(b'[')) => return self.skip_to(BeforeElement).map(|()| Some(Event::Array)),
                 (TopLevel, Some(b'{')) if self.enters_objects => self.enter_object()?,
                 (AfterElement, Some(b',')) => self.skip_to(BeforeElement)?,
@@ -148,7 +151,8 @@ impl Walker {
             if error.is_io() {
                 self.input.error(error)
             } else {
-                FileError::Syntax { line: line + error.line().saturating_sub(1) as u64, source: error.into() }
+                let line = line + error.line().saturating_sub(1) as u64;
+                FileError::Syntax { line, source: RowError::of_json(error, &self.input.row_and_next()) }
             }
         })
     }

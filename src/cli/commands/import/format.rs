@@ -11,6 +11,7 @@ use super::header::SAMPLE_LINES;
 use super::input::Input;
 use super::json::{DocumentReader, LinesReader, NestedReader};
 use super::key::KeySpec;
+use super::object::ObjectParser;
 use super::row::{Row, RowReader};
 use super::table::TableReader;
 use crate::cli::export_format::{ExportedKey, INCOMPLETE_MARKER};
@@ -27,7 +28,7 @@ pub(super) fn open_reader(mut input: Input, args: &FileArgs) -> Result<Box<dyn R
     }
     let sample = input.sample(SAMPLE_LINES)?;
     let start = sample.trim_start();
-    let key = KeySpec::of(args);
+    let parser = KeySpec::of(args).map(|key| ObjectParser::new(key, args));
     let first_line = start.lines().next().unwrap_or_default();
     // The export of an empty bucket is empty.
     let may_be_export = start.is_empty() || start.contains("\"siblings\"") || first_line == INCOMPLETE_MARKER;
@@ -37,34 +38,34 @@ pub(super) fn open_reader(mut input: Input, args: &FileArgs) -> Result<Box<dyn R
     let format = match (&args.rows, args.header_line) {
         (Some(_), _) => FileFormat::Json,
         (_, Some(_)) => FileFormat::Csv,
+        _ if !args.columns.is_empty() => args.format.unwrap_or(FileFormat::Csv),
         _ => args.format.unwrap_or_else(|| detect_format(start)),
     };
-    if format != FileFormat::Csv && !args.number.is_empty() {
-        return Err(FileError::TypeForJson("--number"));
-    }
-    if format != FileFormat::Csv && !args.null.is_empty() {
-        return Err(FileError::TypeForJson("--null"));
+    for (flag, values) in [("--number", &args.number), ("--null", &args.null), ("--columns", &args.columns)] {
+        if format != FileFormat::Csv && !values.is_empty() {
+            return Err(FileError::TypeForJson(flag));
+        }
     }
     let may_nest = args.rows.is_none() && args.format != Some(FileFormat::Jsonl) && start.starts_with('{');
-    let detected = match &key {
+    let detected = match &parser {
         Some(_) if start.is_empty() => return Err(FileError::Empty),
         Some(_) if args.format.is_none() && is_export() => return Err(FileError::KeyForExport),
         None if !may_be_export => return Err(FileError::KeyRequired(excerpt(start))),
-        Some(key) if may_nest && format != FileFormat::Csv => find_nested_rows(&mut input, start, key)?,
+        Some(parser) if may_nest && format != FileFormat::Csv => find_nested_rows(&mut input, start, parser)?,
         _ => None,
     };
     if let Some(path) = detected {
         note(&format!("note: the rows are in {:?}; ignoring the rest of the document", excerpt(&path)));
-        return Ok(Box::new(NestedReader::new(input, key, path, true)));
+        return Ok(Box::new(NestedReader::new(input, parser, path, true)));
     }
     if let Some(path) = args.rows.as_deref().filter(|path| *path != TOP_LEVEL) {
         let path = path.strip_prefix('.').unwrap_or(path);
-        return Ok(Box::new(NestedReader::new(input, key, path.to_owned(), false)));
+        return Ok(Box::new(NestedReader::new(input, parser, path.to_owned(), false)));
     }
-    Ok(match (format, key) {
-        (FileFormat::Csv, Some(key)) => Box::new(TableReader::new(input, &sample, key, args)?),
-        (FileFormat::Json, key) => Box::new(DocumentReader::new(input, key)),
-        (_, key) => Box::new(LinesReader { input, key }),
+    Ok(match (format, parser) {
+        (FileFormat::Csv, Some(parser)) => Box::new(TableReader::new(input, &sample, parser.key, args)?),
+        (FileFormat::Json, parser) => Box::new(DocumentReader::new(input, parser)),
+        (_, parser) => Box::new(LinesReader { input, parser }),
     })
 }
 
@@ -109,7 +110,7 @@ fn first_value(sample: &str) -> FirstValue {
 }
 
 /// Returns the path of the array that holds the rows, if the file is a single object with such an array.
-fn find_nested_rows(input: &mut Input, start: &str, key: &KeySpec) -> Result<Option<String>, FileError> {
+fn find_nested_rows(input: &mut Input, start: &str, parser: &ObjectParser) -> Result<Option<String>, FileError> {
     if matches!(first_value(start), FirstValue::Followed | FirstValue::Invalid) {
         return Ok(None);
     }
@@ -117,17 +118,17 @@ fn find_nested_rows(input: &mut Input, start: &str, key: &KeySpec) -> Result<Opt
     if matches!(first_value(&document), FirstValue::Followed) {
         return Ok(None);
     }
+    let mut is_row = parser.has_key(&document);
     let mut walker = Walker::new(Input::new(Box::new(Cursor::new(document)), u64::MAX), true);
     let mut with_key = Vec::new();
     let mut with_objects = Vec::new();
-    let mut is_row = false;
     // The sample may end anywhere. The reader reports real syntax errors, with their lines.
     while let Ok(Some(event)) = walker.next() {
         let path = walker.path();
         let row = walker.input.row().unwrap_or_default();
-        is_row |= matches!(event, Event::Scalar) && key.uses(&path);
+        is_row |= matches!(event, Event::Scalar) && parser.key.uses(&path);
         if matches!(event, Event::Value(_)) && row.starts_with('{') && !with_key.contains(&path) {
-            let found = if key.of_object(row).is_ok() { &mut with_key } else { &mut with_objects };
+            let found = if parser.has_key(row) { &mut with_key } else { &mut with_objects };
             if found.len() < LISTED_ARRAYS && !found.contains(&path) {
                 found.push(path);
             }

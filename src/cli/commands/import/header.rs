@@ -1,13 +1,14 @@
 //! Finds the header and delimiter of a CSV file.
 //!
 //! The header is the first line that has the key columns. A data row can have them too, as the state `ID` has for
-//! `--key id`, so the file is refused if any other line could be the header.
+//! `--key id`, so the file is refused if any other line could be the header, or if the line resembles the rows below it.
 
 use std::cmp::Reverse;
 
-use csv::{ReaderBuilder, StringRecord};
+use csv::StringRecord;
 
 use super::args::FileArgs;
+use super::dialect::Dialect;
 use super::error::{FileError, HeaderCandidates};
 use super::key::KeySpec;
 use crate::protocol::types::parse::excerpt;
@@ -28,19 +29,38 @@ pub(super) struct Header {
     pub(super) delimiter: u8,
 }
 
-pub(super) fn csv_builder(args: &FileArgs, delimiter: u8) -> ReaderBuilder {
-    let mut builder = ReaderBuilder::new();
-    builder.has_headers(false).flexible(true).delimiter(delimiter).quoting(!args.no_quotes);
-    builder
+/// Returns the delimiter that a first line such as `sep=;` declares, as Excel reads it.
+fn declared_delimiter(sample: &str) -> Option<u8> {
+    match sample.lines().next().unwrap_or_default().as_bytes() {
+        [b's', b'e', b'p', b'=', delimiter] if *delimiter != b'"' => Some(*delimiter),
+        _ => None,
+    }
+}
+
+/// Finds the first row and the delimiter of a file whose header is given by `--columns`.
+pub(super) fn find_first_row(sample: &str, key: &KeySpec, args: &FileArgs) -> Result<Header, FileError> {
+    let declared = declared_delimiter(sample);
+    let lines_above = declared.is_some().into();
+    if let Some(delimiter) = args.delimiter.or(declared) {
+        return Ok(Header { lines_above, delimiter });
+    }
+
+    // Any delimiter that a line lacks gives it one cell, which is no evidence.
+    let search = Search { sample, key, args };
+    let split_rows = |delimiter| search.records(0, 0, delimiter).filter(|row| row.width > 1);
+    let fits = |row: &Line| (row.used_width..=row.width).contains(&args.columns.len());
+    let mut ranked = DELIMITERS.map(|at| ((split_rows(at).filter(fits).count(), split_rows(at).count()), at));
+    ranked.sort_by_key(|(evidence, _)| Reverse(*evidence));
+    let [((fitting, _), delimiter), ((rival_fitting, _), rival), ..] = ranked;
+    if fitting > 0 && fitting == rival_fitting {
+        return Err(FileError::AmbiguousDelimiter(delimiter.into(), rival.into()));
+    }
+    Ok(Header { lines_above, delimiter })
 }
 
 /// Finds the header in `sample`, which starts on line `first_line` of the file.
 pub(super) fn find(sample: &str, first_line: u64, key: &KeySpec, args: &FileArgs) -> Result<Header, FileError> {
-    // Excel reads a first line such as `sep=;` as the delimiter.
-    let declared = match sample.lines().next().unwrap_or_default().as_bytes() {
-        [b's', b'e', b'p', b'=', delimiter] if *delimiter != b'"' => Some(*delimiter),
-        _ => None,
-    };
+    let declared = declared_delimiter(sample);
     let delimiters = args.delimiter.or(declared).map_or(DELIMITERS.to_vec(), |delimiter| vec![delimiter]);
     let search = Search { sample, key, args };
     let starts = [0].into_iter().chain(sample.match_indices('\n').map(|(at, _)| at + 1));
@@ -53,15 +73,22 @@ pub(super) fn find(sample: &str, first_line: u64, key: &KeySpec, args: &FileArgs
         })
         .collect();
     let header = search.first_with_key(&lines)?;
-    let rivals = if args.header_line.is_some() { None } else { search.rivals(header, &lines) };
-    let Some(mut listed) = rivals else { return Ok(Header { lines_above: header.index, delimiter: header.delimiter }) };
+    let found = Header { lines_above: header.index, delimiter: header.delimiter };
+    if args.header_line.is_some() {
+        return Ok(found);
+    }
+
+    let line = first_line + header.index as u64;
+    let Some(mut listed) = search.rivals(header, &lines) else {
+        return search.data_cell(header).map_or(Ok(found), |cell| Err(FileError::HeaderIsData { line, cell }));
+    };
     listed.dedup();
     listed.truncate(LISTED_RIVALS);
     listed.push(header.index);
     listed.sort_unstable();
     let describe = |index: usize| (first_line + index as u64, excerpt(sample.lines().nth(index).unwrap_or_default()));
     let candidates = HeaderCandidates(listed.into_iter().map(describe).collect());
-    Err(FileError::AmbiguousHeader { key: key.names(), line: first_line + header.index as u64, candidates })
+    Err(FileError::AmbiguousHeader { key: key.names(), line, candidates })
 }
 
 /// How well a line's cells match the names of the key columns.
@@ -102,7 +129,7 @@ impl Search<'_> {
     /// Parses the records that are not blank, from the line `index` at the offset `start`.
     fn records(&self, index: usize, start: usize, delimiter: u8) -> impl Iterator<Item = Line> {
         let text = &self.sample.as_bytes()[start..];
-        let records = csv_builder(self.args, delimiter).from_reader(text).into_records().map_while(Result::ok);
+        let records = Dialect::of(self.args).builder(delimiter).from_reader(text).into_records().map_while(Result::ok);
         let describe = move |record: StringRecord| {
             let position = record.position()?;
             let offset = usize::try_from(position.byte()).ok()?;
@@ -169,6 +196,32 @@ impl Search<'_> {
         }
     }
 
+    /// Returns a cell of the header that looks like data: a number for the key's name, or one with the shape of a cell below.
+    fn data_cell(&self, header: &Line) -> Option<String> {
+        // A data frame's columns are often numbered, and no row would start with an empty cell.
+        if header.starts_empty && self.key.has_unnamed_column() {
+            return None;
+        }
+
+        let mut builder = Dialect::of(self.args).builder(header.delimiter);
+        let reader = builder.trim(csv::Trim::All).from_reader(&self.sample.as_bytes()[header.start..]);
+        let mut records = reader.into_records().map_while(Result::ok);
+        let first = records.next()?;
+        let rows: Vec<StringRecord> = records.filter(|row| *row != first).collect();
+        let names: Vec<&str> = first.iter().collect();
+        let key_columns = self.key.columns(&names)?;
+
+        let is_data = |at: &usize| {
+            let Some(shape) = Shape::of(names[*at]) else { return false };
+            let is_key_value = key_columns.contains(at) && !matches!(shape, Shape::Pattern(_));
+            let below = rows.iter().filter_map(|row| Shape::of(row.get(*at)?));
+            // Years often name columns of other numbers, which may happen to look like one.
+            let (alike, others): (Vec<_>, Vec<_>) = below.partition(|other| shape.includes(other));
+            is_key_value || alike.len() > others.len()
+        };
+        (0..names.len()).find(is_data).map(|at| excerpt(names[at]))
+    }
+
     /// Returns `None` if `header` is beyond doubt, and otherwise the other lines that could be the header.
     fn rivals(&self, header: &Line, lines: &[Line]) -> Option<Vec<usize>> {
         let above: Vec<&Line> = lines.iter().filter(|line| line.index < header.index).collect();
@@ -189,6 +242,42 @@ impl Search<'_> {
         // The file may have no header at all.
         let resembles_row = header.key == KeyMatch::IgnoringCase && header.first_number.is_some();
         (resembles_row || !rivals.is_empty()).then_some(rivals)
+    }
+}
+
+/// The form of a cell that is unusual for the name of a column.
+#[derive(PartialEq)]
+enum Shape {
+    Year,
+    Number,
+    Uuid,
+    Email,
+    /// A text with digits, such as a date or `user7`, in which one `0` stands for each run of them.
+    Pattern(String),
+}
+
+impl Shape {
+    fn of(cell: &str) -> Option<Self> {
+        if cell.parse().is_ok_and(|year: u16| (1900..2100).contains(&year)) {
+            return Some(Self::Year);
+        }
+        if cell.parse().is_ok_and(f64::is_finite) {
+            return Some(Self::Number);
+        }
+        if cell.len() == 36 && cell.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit()) {
+            return Some(Self::Uuid);
+        }
+        if cell.split_once('@').is_some_and(|(user, host)| !user.is_empty() && host.contains('.')) {
+            return Some(Self::Email);
+        }
+
+        let mut pattern: Vec<char> = cell.chars().map(|c| if c.is_ascii_digit() { '0' } else { c }).collect();
+        pattern.dedup_by(|one, other| *one == '0' && *other == '0');
+        pattern.contains(&'0').then(|| Self::Pattern(pattern.into_iter().collect()))
+    }
+
+    fn includes(&self, other: &Self) -> bool {
+        self == other || (self, other) == (&Self::Number, &Self::Year)
     }
 }
 

@@ -136,6 +136,13 @@ impl Input {
         Ok(text)
     }
 
+    /// Returns the row so far with the next few characters, to explain a syntax error at its end.
+    pub(super) fn row_and_next(&self) -> String {
+        const NEXT_BYTES: usize = 16;
+        let next = self.reader.buffer();
+        String::from_utf8_lossy(&[&self.row[..], &next[..next.len().min(NEXT_BYTES)]].concat()).into_owned()
+    }
+
     /// Reads the rest of the line as a new row. Returns its line number, or `None` at the end of the file.
     pub(super) fn next_line(&mut self) -> Result<Option<u64>, FileError> {
         self.finish_crlf()?;

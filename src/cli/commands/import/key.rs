@@ -10,6 +10,8 @@ use crate::protocol::types::parse::excerpt;
 
 /// Maximum number of field names in an error.
 const LISTED_FIELDS: usize = 10;
+/// Maximum depth to which an error looks for the key inside an object.
+const MAX_WRAPPERS: usize = 4;
 
 type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
@@ -52,14 +54,29 @@ impl KeySpec {
     /// Returns the key of a JSON object.
     pub(super) fn of_object(&self, object: &str) -> Result<String, RowError> {
         let fields: Fields<'_> = serde_json::from_str(object)?;
-        let values = resolve(&self.names, |path| field(&fields, path)).map_err(|missing| RowError::NoKey {
-            key: missing.to_owned(),
-            fields: fields.keys().take(LISTED_FIELDS).map(|name| excerpt(name)).collect(),
+        let found = resolve(&self.names, |path| field(&fields, path).map(|value| (path.to_owned(), value)));
+        let values = found.map_err(|missing| {
+            let mut parents = fields.iter().filter(|(_, value)| value.get().starts_with('{'));
+            let nested = parents.find_map(|(name, value)| {
+                path_to_scalar(format!("{name}.{missing}"), find_field(value.get(), missing)?)
+            });
+            let key = missing.to_owned();
+            match nested {
+                Some(path) => RowError::WrappedKey { key, path },
+                None => RowError::NoKey {
+                    key,
+                    fields: fields.keys().take(LISTED_FIELDS).map(|name| excerpt(name)).collect(),
+                },
+            }
         })?;
-        let text = |value: &RawValue| match value.get().as_bytes() {
+
+        let text = |(key, value): (String, &RawValue)| match value.get().as_bytes() {
             [b'"', ..] => Ok(serde_json::from_str(value.get())?),
             [b'-' | b'0'..=b'9', ..] => Ok(value.get().to_owned()),
-            _ => Err(RowError::KeyType(excerpt(value.get()))),
+            _ => Err(match path_to_scalar(key.clone(), value) {
+                Some(path) => RowError::WrappedKey { key, path },
+                None => RowError::KeyType(excerpt(value.get())),
+            }),
         };
         self.join(&values.into_iter().map(text).collect::<Result<Vec<String>, _>>()?)
     }
@@ -115,6 +132,25 @@ fn resolve<T>(names: &[String], find: impl Fn(&str) -> Option<T>) -> Result<Vec<
         }
     }
     Ok(found)
+}
+
+/// Returns the path to the string or number inside a value, if only objects with a single field are around it.
+fn path_to_scalar(mut path: String, mut value: &RawValue) -> Option<String> {
+    for _ in 0..MAX_WRAPPERS {
+        if matches!(value.get().as_bytes(), [b'"' | b'-' | b'0'..=b'9', ..]) {
+            return Some(path);
+        }
+        let mut fields: Fields<'_> = serde_json::from_str(value.get()).ok()?;
+        let (name, inner) = fields.pop_first().filter(|_| fields.is_empty())?;
+        path = format!("{path}.{}", excerpt(&name));
+        value = inner;
+    }
+    None
+}
+
+/// Returns the field of a JSON object at `path`.
+pub(super) fn find_field<'a>(object: &'a str, path: &str) -> Option<&'a RawValue> {
+    field(&serde_json::from_str(object).ok()?, path)
 }
 
 /// Returns the field named `path`, or else the nested field to which its dots lead.

@@ -1,6 +1,7 @@
 //! Stores batches of rows without creating siblings.
 //!
-//! Each attempt reads the keys and writes with their contexts. An interrupted import may still have writes in flight,
+//! Each attempt reads the keys, and [`OnExisting`] decides about those that have a value. The write has the read's context, so
+//! a client's write between the two fails it in a linearizable bucket, and stays as a sibling in one that keeps them. An interrupted import may still have writes in flight,
 //! so idempotency keys are derived from the write itself: a second import that reads the same context repeats that
 //! write instead of racing with it. If a key ends up with extra siblings anyway, its row is stored again.
 //!
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::existing::{Found, OnExisting};
 use super::progress::Progress;
 use super::row::{Expiry, Row, Version};
 use super::source::{BATCH_BYTES, Batch};
@@ -21,11 +23,11 @@ use crate::cli::retry::{BACKOFF, insist, retry_delay};
 use crate::client::{Client, is_rate_limited, is_worth_retrying};
 use crate::kv::batch::{BatchItem, BatchResult, Operation, run_items};
 use crate::kv::{
-    ContextToken, Error, ErrorCode, ErrorReason, Kv, Outcome, Patch, ReadAnswer, ReadOptions, Update, WriteOptions,
-    WriteRequest,
+    ContextToken, Error, ErrorCode, ErrorReason, Kv, Outcome, Patch, ReadAnswer, ReadOptions, SiblingView, Update,
+    WriteOptions, WriteRequest,
 };
 use crate::platform::env::Env;
-use crate::protocol::types::{Bucket, Mono, ObjectId};
+use crate::protocol::types::{Bucket, Key, Mono, ObjectId};
 
 /// Number of repeats after which a row is written without an idempotency key, and so can race with another import.
 const MAX_REPLAYS: u8 = 3;
@@ -36,8 +38,7 @@ pub(crate) struct Loader<'a> {
     pub(crate) read: ReadOptions,
     pub(crate) write: WriteOptions,
     pub(crate) retry_for: Duration,
-    /// Whether a key that has a value keeps it.
-    pub(crate) skips_existing: bool,
+    pub(crate) on_existing: OnExisting,
     pub(crate) env: &'a Env,
     pub(crate) progress: &'a Progress,
 }
@@ -60,9 +61,21 @@ enum Step {
     Write { context: ContextToken, version: usize, has_value: bool },
 }
 
+/// The way in which a key's value differs from its row.
+#[derive(Clone, Copy)]
+pub(super) enum Difference {
+    Value,
+    Expiry,
+}
+
 impl Loader<'_> {
     /// Stores or rejects every row. Fails on an error that would affect all rows, or after `retry_for` without progress.
     pub(crate) async fn store(&self, batch: Batch) -> Result<(), Error> {
+        self.store_counting(batch).await.map(drop)
+    }
+
+    /// Like [`Self::store`], but returns the number of rows that it has written.
+    pub(super) async fn store_counting(&self, batch: Batch) -> Result<usize, Error> {
         let clock = &self.env.clock;
         let mut rows: Vec<_> = batch
             .into_iter()
@@ -80,11 +93,12 @@ impl Loader<'_> {
         let mut deadline = self.env.deadline_in(self.retry_for);
         let mut failures = 0;
         let mut window = rows.len();
+        let mut written = 0;
         while !rows.is_empty() {
             let before = updates_left(&rows);
             let deferred = rows.split_off(window.min(rows.len()));
             let is_alone = rows.len() == 1;
-            let result = self.advance(&mut rows).await;
+            let result = self.advance(&mut rows, &mut written).await;
             rows.extend(deferred);
             if updates_left(&rows) < before {
                 deadline = self.env.deadline_in(self.retry_for);
@@ -111,7 +125,7 @@ impl Loader<'_> {
                 return Err(error);
             }
         }
-        Ok(())
+        Ok(written)
     }
 
     /// Returns whether this is a restore, and its other keys may succeed although one has finally failed with `error`.
@@ -127,9 +141,12 @@ impl Loader<'_> {
         self.progress.reject_key(pending.line, &pending.row.key, &reason);
     }
 
-    /// Adds the batch's only row to the collection that the rows before it have built.
-    pub(super) async fn append(&self, mut batch: Batch, offset: u64) -> Result<(), Error> {
-        let Some((line, row)) = batch.pop() else { return Ok(()) };
+    /// Adds a row to the collection that the rows before it have built.
+    pub(super) async fn append(&self, line: u64, row: Row, offset: u64) -> Result<(), Error> {
+        if self.progress.is_dry_run() {
+            return Ok(());
+        }
+
         let id = ObjectId::new(self.bucket.clone(), row.key.clone());
         let clock = &self.env.clock;
         let value = row.values().next().cloned().unwrap_or_default();
@@ -182,7 +199,7 @@ impl Loader<'_> {
     }
 
     /// Runs the next step of every row and removes the finished ones. Returns the most serious error.
-    async fn advance(&self, rows: &mut Vec<PendingRow>) -> Result<(), Error> {
+    async fn advance(&self, rows: &mut Vec<PendingRow>, written: &mut usize) -> Result<(), Error> {
         let sent_at = self.env.clock.now();
         let results = match self.send(rows.iter().map(|row| self.operation(row)).collect()).await {
             Ok(results) => results,
@@ -195,29 +212,18 @@ impl Loader<'_> {
         let mut errors = Vec::new();
         for (mut row, result) in std::mem::take(rows).into_iter().zip(results) {
             if let BatchResult::Read(Ok(ReadAnswer { siblings, .. })) = &result
-                && self.skips_existing
-                && !siblings.is_empty()
+                && !self.admits(&row, siblings)
             {
-                if !row.row.is_partly_in(siblings) {
-                    let own = siblings.iter().filter(|sibling| row.row.has(sibling)).count();
-                    match own {
-                        1.. if row.has_begun && own < siblings.len() => self.progress.add_conflict(&row.row.key),
-                        1.. if row.has_begun => self.progress.add_imported(1),
-                        _ => self.progress.add_skipped(),
-                    }
-                    continue;
-                }
-                // An interrupted run and a client that has resolved the conflict leave the same siblings.
-                if !row.has_begun {
-                    let detail = "it has only some of the backup's siblings or entries, and was left as it is; to \
-                                  restore all of them, delete the key and run the command again";
-                    self.progress.reject_key(row.line, &row.row.key, &detail);
-                    continue;
-                }
+                continue;
             }
             match row.next_step(result) {
-                Ok(None) => self.progress.add_imported(1),
-                Ok(Some(step)) => rows.push(PendingRow { step, has_begun: true, first_attempt: None, ..row }),
+                Ok(Some(step)) if !self.progress.is_dry_run() => {
+                    rows.push(PendingRow { step, has_begun: true, first_attempt: None, ..row });
+                }
+                Ok(_) => {
+                    self.progress.add_imported(1);
+                    *written += 1;
+                }
                 // After a rejected first part, the other parts would be added to the key's old value.
                 Err(error) if is_caused_by_row(&error, &row.row) && row.row.offset.is_none() => {
                     self.progress.reject_key(row.line, &row.row.key, &error.detail)
@@ -232,6 +238,44 @@ impl Loader<'_> {
             }
         }
         errors.into_iter().min_by_key(|error| (is_worth_retrying(error), is_rate_limited(error))).map_or(Ok(()), Err)
+    }
+
+    /// Returns whether to write a row whose key has `siblings`. If not, it reports the row.
+    fn admits(&self, pending: &PendingRow, siblings: &[SiblingView]) -> bool {
+        let PendingRow { line, row, has_begun, .. } = pending;
+        if self.on_existing == OnExisting::Overwrite {
+            return true;
+        }
+
+        match row.compare(siblings) {
+            Found::Nothing | Found::RepeatedRow => return true,
+            // This run's own write may have reached too few replicas.
+            Found::Row | Found::Part if *has_begun => return true,
+            Found::Conflict if *has_begun => self.progress.add_conflict(&row.key),
+            // An interrupted run and a client that has resolved the conflict leave the same siblings.
+            Found::Part => {
+                let source = if self.progress.is_restore() { "backup" } else { "row" };
+                let detail = format!(
+                    "it has only some of the {source}'s siblings or entries, and was left as it is; to restore all of \
+                     them, delete the key and run the command again"
+                );
+                self.progress.reject_key(*line, &row.key, &detail);
+            }
+            Found::Row if row.has_expiries_of(siblings) => self.keep_existing(*line, &row.key, None),
+            Found::Row => self.keep_existing(*line, &row.key, Some(Difference::Expiry)),
+            Found::Conflict | Found::Other => self.keep_existing(*line, &row.key, Some(Difference::Value)),
+        }
+        false
+    }
+
+    /// Reports a row that is not written, because its key has a value.
+    pub(super) fn keep_existing(&self, line: u64, key: &Key, difference: Option<Difference>) {
+        match difference {
+            _ if self.on_existing == OnExisting::Skip => self.progress.add_skipped(),
+            None => self.progress.add_imported(1),
+            Some(Difference::Value) => self.progress.reject_different(line, key, "a different value"),
+            Some(Difference::Expiry) => self.progress.reject_different(line, key, "a different expiry"),
+        }
     }
 
     async fn send(&self, items: Vec<BatchItem>) -> Result<Vec<BatchResult>, Error> {

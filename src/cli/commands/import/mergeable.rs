@@ -57,6 +57,14 @@ impl MergeableBucket {
 }
 
 impl Row {
+    /// Returns whether a counter, set or map has this row's value, whose entries may be in another order.
+    pub(super) fn has_contents_of(&self, siblings: &[SiblingView]) -> bool {
+        let stored = siblings.first().and_then(|sibling| sibling.value.as_ref());
+        stored.zip(self.values().next()).is_some_and(|(Value { bytes: stored, .. }, Value { bytes: own, .. })| {
+            stored == own || is_part_of(stored, own) && is_part_of(own, stored)
+        })
+    }
+
     /// Returns whether a key has a part of this row and nothing else, as after an interruption.
     pub(crate) fn is_partly_in(&self, siblings: &[SiblingView]) -> bool {
         let are_own = siblings.iter().all(|sibling| self.has(sibling));

@@ -1,9 +1,13 @@
 //! `quorate import`: one thread parses the file into batches, and a bounded number of them are stored concurrently.
 
 mod args;
+mod collection;
+mod dialect;
 mod document;
 mod duplicates;
 mod error;
+mod existing;
+mod expiry;
 mod format;
 mod gzip;
 mod header;
@@ -12,32 +16,37 @@ mod json;
 mod key;
 mod loader;
 mod mergeable;
+mod object;
 mod progress;
 mod row;
 mod source;
 mod table;
 mod target;
+mod typed;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{TryStreamExt, stream};
+use indicatif::HumanCount;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::cli::support::connect::routed_client;
 use crate::cli::support::levels::Levels;
 use crate::cli::support::object_io::parse_bucket;
-use crate::cli::support::output::{Failure, Format, note, print_json, warn};
+use crate::cli::support::output::{Exit, Failure, Format, note, print_json, warn};
+use crate::kv::Error;
 use crate::platform::env::Env;
 use crate::protocol::quorum::Level;
 pub(super) use args::{IMPORT, ImportArgs};
+use collection::CollectionLoader;
+pub(super) use existing::OnExisting;
 pub(super) use loader::Loader;
-pub(super) use progress::Progress;
+pub(super) use progress::{Progress, Totals};
 pub(super) use source::Limits;
 use target::Target;
 #[cfg(feature = "backup")]
 pub(super) use {
-    progress::Totals,
     row::Row,
     source::{BATCH_BYTES, Batch},
     target::has_keys,
@@ -47,12 +56,11 @@ pub(super) use {
 const MIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for discovery before the first batch. Only unreachable addresses take this long.
 const DISCOVERY_WAIT: Duration = Duration::from_millis(500);
-const REPEAT_WARNING: &str =
+const REPEAT_NOTE: &str = "note: the imported rows remain, and a second run adds the others";
+const OVERWRITE_NOTE: &str =
     "note: the imported rows remain; importing them again overwrites any newer writes to their keys";
-const INCOMPLETE_WARNING: &str = "the file is incomplete: it lacks lines of the export, so keys or parts of a \
-    collection are missing; unless you removed them on purpose, copy the file or export again";
 const UNVERIFIED_WARNING: &str = "any imported row may be wrong, because gzip data from a pipe is verified only at its \
-    end; import an intact copy from a file, and delete the keys that it does not have";
+    end; import an intact copy from a file with --overwrite, and delete the keys that it does not have";
 
 pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
     let bucket = parse_bucket(&args.bucket)?;
@@ -77,7 +85,7 @@ pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
             read,
             write,
             retry_for: args.retry_for,
-            skips_existing: false,
+            on_existing: args.on_existing(),
             env: &env,
             progress: &progress,
         }
@@ -92,20 +100,48 @@ pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
         Some(Format::Json) => print_json(&totals)?,
         _ => note(&format!("{}: {totals}", args.bucket)),
     }
-    if !args.dry_run && totals.imported > 0 && (result.is_err() || totals.rejected > 0) {
-        note(REPEAT_WARNING);
+    if !args.dry_run && totals.imported > 0 && (result.is_err() || totals.incomplete || totals.rejected > 0) {
+        note(if args.overwrite { OVERWRITE_NOTE } else { REPEAT_NOTE });
     }
     if !args.dry_run && totals.imported > 0 && progress.is_unverified() {
         warn("warning:", UNVERIFIED_WARNING);
     }
-    if totals.incomplete {
-        warn("warning:", INCOMPLETE_WARNING);
-    }
     result?;
-    if totals.rejected > 0 {
-        return Err(Failure::general("some rows were rejected", "correct the lines above, then import again"));
+    check_whole(&totals)
+}
+
+/// Fails unless the bucket has everything that the file should have given it.
+fn check_whole(totals: &Totals) -> Result<(), Failure> {
+    if totals.incomplete {
+        return Err(Failure::general(
+            "the file is incomplete: it lacks lines of the export, so keys or parts of a collection are missing",
+            "copy the file or export again; if you removed lines on purpose, drop its marks with jq -c 'del(.bucket.export)'",
+        ));
     }
-    Ok(())
+
+    let invalid = totals.rejected - totals.different - totals.duplicates;
+    let problems = [
+        (invalid, "rows rejected", "correct the lines above, then import again"),
+        (
+            totals.duplicates,
+            "rows with a duplicate key",
+            "remove them, or name all columns of the key, as in --key a,b",
+        ),
+        (
+            totals.different,
+            "keys with a different value",
+            "--overwrite replaces them, and --skip-existing accepts them",
+        ),
+        (totals.conflicts, "keys with new siblings", "`quorate siblings BUCKET KEY` shows how to resolve them"),
+    ];
+    let found = problems.into_iter().filter(|(count, ..)| *count > 0);
+    let (texts, advice): (Vec<_>, Vec<_>) =
+        found.map(|(count, what, next)| (format!("{what}: {}", HumanCount(count)), next)).unzip();
+    if texts.is_empty() {
+        return Ok(());
+    }
+    let exit = if totals.rejected > 0 { Exit::Failed } else { Exit::Siblings };
+    Err(Failure::new(exit, texts.join("\n"), advice.join("\n")))
 }
 
 async fn load_file<'a>(
@@ -114,7 +150,7 @@ async fn load_file<'a>(
     loader_for: impl FnOnce(Limits) -> Loader<'a>,
     progress: Arc<Progress>,
 ) -> Result<(), Failure> {
-    let (sender, mut batches) = mpsc::channel(1);
+    let (sender, batches) = mpsc::channel(1);
     let file = args.file.clone();
     let max_object = target.limits().max_object;
     let (report_settings, settings) = oneshot::channel();
@@ -126,26 +162,30 @@ async fn load_file<'a>(
     if let Ok(mut settings) = settings.await {
         let indexes = std::mem::take(&mut settings.indexes);
         target.adopt(&settings).await?;
+        target.check_skip_existing()?;
         indexed = target.adopt_indexes(indexes).await;
         let _ = report_limits.send(target.limits());
     }
     let loader = &loader_for(target.limits());
+    let needs_cluster = !args.dry_run || !args.overwrite && target.may_have_keys().await;
     // The parts of a collection are stored in order, and other rows concurrently.
-    let store_part = |batch: source::Batch| async move {
-        match batch.first().and_then(|(_, row)| row.offset) {
-            Some(0) if !args.dry_run => loader.store(batch).await.map(|()| None),
-            Some(offset @ 1..) if !args.dry_run => loader.append(batch, offset).await.map(|()| None),
-            Some(1..) => Ok(None),
-            _ => Ok(Some(batch)),
+    let state = (batches, CollectionLoader::new(loader));
+    let rows = stream::try_unfold(state, |(mut batches, mut collections)| async move {
+        while let Some(batch) = batches.recv().await {
+            let rows = if needs_cluster { Box::pin(collections.store_if_part(batch)).await? } else { Some(batch) };
+            if let Some(rows) = rows {
+                return Ok(Some((rows, (batches, collections))));
+            }
         }
-    };
-    let rows = stream::poll_fn(|context| batches.poll_recv(context)).map(Ok).try_filter_map(store_part);
+        collections.finish();
+        Ok::<_, Error>(None)
+    });
     let stored = rows.try_for_each_concurrent(usize::from(args.concurrency), |batch| async move {
-        if args.dry_run {
-            loader.progress.add_imported(batch.len());
-            return Ok(());
+        if needs_cluster {
+            return loader.store(batch).await;
         }
-        loader.store(batch).await
+        loader.progress.add_imported(batch.iter().filter(|(_, row)| matches!(row.offset, None | Some(0))).count());
+        Ok(())
     });
     stored.await.map_err(|error| {
         // The outcome of the last write says nothing about the import as a whole.

@@ -12,6 +12,7 @@ use serde::Serialize;
 use crate::cli::support::output::note;
 use crate::platform::env::Env;
 use crate::protocol::types::Key;
+use crate::protocol::types::parse::excerpt;
 use crate::protocol::types::sync::Mutex;
 
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(500);
@@ -19,17 +20,21 @@ const TERMINAL_INTERVAL: Duration = Duration::from_millis(500);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of rejected rows listed on a terminal. A file or pipe gets all of them.
 const MAX_LISTED: u64 = 20;
+/// Number of duplicate keys that are listed as examples.
+const LISTED_DUPLICATES: u64 = 3;
 
 #[derive(Clone, Copy, Default, Serialize)]
 pub(crate) struct Totals {
-    /// Rows stored, or in a dry run the rows that would be.
+    /// Rows stored, now or by an earlier run. In a dry run, the rows that would be.
     pub(crate) imported: u64,
     pub(crate) rejected: u64,
-    /// Keys that a restore left, because they had a value.
-    #[serde(skip)]
+    /// The rejected rows whose key has another value.
+    pub(super) different: u64,
+    /// The rejected rows whose key an earlier row has.
+    pub(super) duplicates: u64,
+    /// Keys that `--skip-existing` left, because they had a value.
     pub(crate) skipped: u64,
-    /// Keys that a client wrote while they were restored, and that have both values as siblings.
-    #[serde(skip)]
+    /// Keys that a client wrote while they were stored, and that have both values as siblings.
     pub(crate) conflicts: u64,
     pub(crate) expired: u64,
     retries: u64,
@@ -119,7 +124,8 @@ impl Progress {
     pub(super) fn add_conflict(&self, key: &Key) {
         let mut totals = self.totals();
         if totals.conflicts < MAX_LISTED || self.spinner.is_hidden() {
-            let text = format!("key {key}: a client wrote it during the restore, so it has both values as siblings");
+            let run = if totals.is_restore { "restore" } else { "import" };
+            let text = format!("key {key}: a client wrote it during the {run}, so it has both values as siblings");
             self.spinner.suspend(|| note(&text.replace(char::is_control, " ")));
         }
         totals.conflicts += 1;
@@ -131,6 +137,10 @@ impl Progress {
 
     pub(super) fn is_restore(&self) -> bool {
         self.totals().is_restore
+    }
+
+    pub(super) fn is_dry_run(&self) -> bool {
+        self.totals().dry_run
     }
 
     /// Names a row in a message.
@@ -146,12 +156,30 @@ impl Progress {
         self.reject_at(&self.position(line, key), reason);
     }
 
+    pub(super) fn reject_different(&self, line: u64, key: &Key, what: &str) {
+        self.totals().different += 1;
+        self.reject(line, &format_args!("key {key} has {what}, and keeps it"));
+    }
+
+    /// Counts a row with the key of the row on line `first`. A wrong `--key` makes most rows such, so only a few are listed.
+    pub(super) fn reject_duplicate(&self, line: u64, key: &Key, first: u64) {
+        let mut totals = self.totals();
+        if totals.duplicates < LISTED_DUPLICATES {
+            let key = excerpt(&String::from_utf8_lossy(key.as_bytes()));
+            self.spinner
+                .suspend(|| note(&format!("line {line}: duplicate key {key:?}; keeping the row on line {first}")));
+        }
+        totals.duplicates += 1;
+        totals.rejected += 1;
+    }
+
     fn reject_at(&self, position: &str, reason: &dyn Display) {
         let mut totals = self.totals();
-        if totals.rejected < MAX_LISTED || self.spinner.is_hidden() {
+        let listed = totals.rejected - totals.duplicates;
+        if listed < MAX_LISTED || self.spinner.is_hidden() {
             // The reason may quote the file, which must not control the terminal.
             self.spinner.suspend(|| note(&format!("{position}: {reason}").replace(char::is_control, " ")));
-        } else if totals.rejected == MAX_LISTED {
+        } else if listed == MAX_LISTED {
             self.spinner.suspend(|| note("more rows were rejected; redirect stderr to a file to list them all"));
         }
         totals.rejected += 1;

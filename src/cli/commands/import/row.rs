@@ -46,9 +46,9 @@ pub(super) trait RowReader {
 }
 
 impl Row {
-    pub(super) fn from_json(key: &str, object: Vec<u8>) -> Result<Self, RowError> {
+    pub(super) fn from_json(key: &str, object: Vec<u8>, expiry: Expiry) -> Result<Self, RowError> {
         let value = Value { content_type: Some("application/json".to_owned()), ..Value::from(object) };
-        let version = Version { value: Some(value), expiry: Expiry::After(Lifetime::UNSPECIFIED) };
+        let version = Version { value: Some(value), expiry };
         Ok(Self {
             key: Key::new(key.to_owned())?,
             versions: vec![version],
@@ -101,6 +101,16 @@ impl Row {
             settings,
             boundary: None,
         }
+    }
+
+    /// Applies `--ttl`, which replaces the expiry in an export but not that from a column.
+    pub(super) fn with_ttl(mut self, ttl: Option<Lifetime>) -> Self {
+        for version in &mut self.versions {
+            if self.was_stored || matches!(version.expiry, Expiry::After(Lifetime::UNSPECIFIED)) {
+                version.expiry = ttl.map_or(version.expiry, Expiry::After);
+            }
+        }
+        self
     }
 
     pub(super) fn has(&self, sibling: &SiblingView) -> bool {

@@ -9,7 +9,7 @@ use super::format::open_reader;
 use super::input::Input;
 use super::mergeable::MergeableBucket;
 use super::progress::Progress;
-use super::row::{Expiry, ParsedRow, Row, RowReader};
+use super::row::{ParsedRow, Row, RowReader};
 use crate::cli::export_format::{ExportedSettings, LineTally};
 use crate::kv::admin::{BucketView, LARGEST_MERGED_OBJECT};
 use crate::kv::batch::MAX_BATCH_OPS;
@@ -17,7 +17,6 @@ use crate::node::Config;
 use crate::platform::env::Env;
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::Key;
-use crate::protocol::types::parse::excerpt;
 use crate::server::http::check_header_safe;
 
 /// Maximum size of the values in a batch. A larger row gets a batch of its own.
@@ -213,14 +212,12 @@ impl Source<'_> {
     fn next_valid(&mut self) -> Result<Option<(u64, Row)>, FileError> {
         while let Some((line, parsed)) = self.next_row()? {
             let continued = self.continued.take();
+            let parsed = parsed.map(|row| row.with_ttl(self.args.ttl));
             let checked = parsed.and_then(|row| self.limits.check(row)).and_then(|row| match row.offset {
                 Some(1..) if continued.as_ref() != Some(&row.key) => Err(RowError::StrayPart),
                 _ => Ok(row),
             });
             let Ok(mut row) = checked.inspect_err(|error| self.progress.reject(line, error)) else { continue };
-            if let Some(ttl) = self.args.ttl {
-                row.versions.iter_mut().for_each(|version| version.expiry = Expiry::After(ttl));
-            }
             if let Err(error) = row.check_attributes(self.env.clock.wall()) {
                 self.progress.reject(line, &error.detail);
             } else if row.offset.is_some_and(|offset| offset > 0) {
@@ -229,8 +226,7 @@ impl Source<'_> {
                     return Ok(Some((line, row)));
                 }
             } else if let Some(first) = self.seen.insert(row.key.as_bytes(), line).map_err(FileError::Scratch)? {
-                let key = excerpt(&String::from_utf8_lossy(row.key.as_bytes()));
-                self.progress.reject(line, &RowError::Duplicate { key, first });
+                self.progress.reject_duplicate(line, &row.key, first);
             } else {
                 self.continued = row.offset.map(|_| row.key.clone());
                 if row.retain_live(self.env.clock.wall()) {

@@ -13,6 +13,7 @@ use crate::kv::{ErrorCode, Kv, ListOptions};
 use crate::platform::env::Pages;
 use crate::protocol::causality::mergeable::DataType;
 use crate::protocol::quorum::Level;
+use crate::protocol::ring::BucketKind;
 use crate::protocol::types::Bucket;
 
 pub(super) struct Target<'a> {
@@ -55,6 +56,27 @@ impl<'a> Target<'a> {
         self.view.as_ref().map(Limits::of).unwrap_or_default()
     }
 
+    /// Fails if `--skip-existing` could replace a value that a client writes between the import's read and its write.
+    pub(super) fn check_skip_existing(&self) -> Result<(), Failure> {
+        let setting = match self.view.as_ref().and_then(BucketView::kind) {
+            _ if !self.args.skip_existing => return Ok(()),
+            Some(BucketKind::LastWriteWins) => "mode=lww",
+            Some(BucketKind::Mergeable(DataType::Map)) => "mode=map",
+            Some(BucketKind::Cache) => "role=cache",
+            _ => return Ok(()),
+        };
+        let text = format!(
+            "--skip-existing cannot protect concurrent writers in {}, because with {setting} the later write wins",
+            self.bucket
+        );
+        Err(Failure::usage(text, "pause the writers and omit the flag; the import then keeps and lists other values"))
+    }
+
+    /// Returns whether a dry run can find keys that have another value.
+    pub(super) async fn may_have_keys(&self) -> bool {
+        self.view.is_some() && has_keys(self.client, self.bucket, "", self.timeout).await.unwrap_or(true)
+    }
+
     /// Gives the bucket the indexes of an export.
     pub(super) async fn adopt_indexes(&self, wanted: IndexDefinitions) -> Result<(), Failure> {
         if self.args.no_indexes || self.view.is_none() {
@@ -87,11 +109,17 @@ impl<'a> Target<'a> {
             );
             return Err(Failure::usage(text, next));
         }
-        let mut document = document;
-        if document.get("group_by").is_some() && has_keys(client, bucket, "", timeout).await? {
-            note(&format!("note: {bucket} has keys, so it does not get the export's group_by"));
-            document.as_object_mut().map(|document| document.remove("group_by"));
+        let harmless = &settings.for_used_bucket();
+        let is_used = harmless != settings && has_keys(client, bucket, "", timeout).await?;
+        if is_used {
+            note(&format!("note: {bucket} has keys, so it does not get the export's group_by, ttl or blind_writes"));
         }
+        let settings = if is_used { harmless } else { settings };
+        if settings.is_empty() {
+            return Ok(());
+        }
+
+        let document = serde_json::json!(settings);
         if self.args.dry_run {
             note(&format!("note: the import would create {bucket} with {document}"));
             settings.apply_to(view);

@@ -5,6 +5,7 @@ use std::io;
 
 use crate::cli::lab::results::{ClientResults, Measurement, Results};
 use crate::cli::lab::stats::{Latency, Proportion};
+use crate::protocol::types::escape;
 
 pub(super) fn render(results: &Results) -> io::Result<Vec<u8>> {
     let mut writer = csv::Writer::from_writer(Vec::new());
@@ -92,13 +93,8 @@ impl Row {
         self.value(column, value.map(|value| value.to_string()).unwrap_or_default());
     }
 
-    /// Adds text, with an apostrophe wherever a spreadsheet could see a formula. Some locales split cells at `;`.
     fn user_text(&mut self, column: &str, text: &str) {
-        let guard = |part: &str| {
-            let is_formula = part.trim_start_matches([' ', '"']).starts_with(['=', '+', '-', '@']);
-            if is_formula { format!("'{part}") } else { part.to_owned() }
-        };
-        self.value(column, text.split_inclusive(';').map(guard).collect::<String>());
+        self.value(column, escape::spreadsheet(text));
     }
 
     fn proportion(&mut self, column: &str, proportion: Proportion) {

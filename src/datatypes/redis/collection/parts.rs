@@ -65,6 +65,12 @@ pub(crate) fn is_valid(value_type: ValueType, json: &[u8]) -> bool {
     Collection::decode(value_type, json).is_some()
 }
 
+/// Returns the elements of a part, in the order in which [`read`] divides a collection.
+#[cfg(feature = "cli")]
+pub(crate) fn elements(value_type: ValueType, json: &[u8]) -> Option<Vec<Item>> {
+    Some(Collection::decode(value_type, json)?.stable_elements().iter().collect())
+}
+
 /// Adds a part to a collection of its type. A list must have `offset` elements, or have this part already.
 pub(crate) fn append(
     entry: &Entry,

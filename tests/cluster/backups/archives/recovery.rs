@@ -213,7 +213,7 @@ async fn full_undo_proves_each_change_and_saves_what_it_replaces() {
     assert_undo(&cluster, &store, &model, &options, &actions);
     expected.assert_matches(&live_rows(&cluster, model.bucket));
 
-    cluster.run(&format!("import latest {}", saved.display()));
+    cluster.run(&format!("import latest {} --overwrite", saved.display()));
     model.assert_matches(&live_rows(&cluster, model.bucket));
 
     let changes = listed["changes"].as_array().unwrap();
