@@ -117,7 +117,7 @@ fn a_rerun_needs_no_flag_and_writes_nothing() {
         import(0, no_writes, &format!("{args} --no-routing --retry-for 0s"), content);
     }
 
-    run(0, base, "put conflicts k a");
+    import(0, base, "conflicts --overwrite", r#"{"key":"k","siblings":[{"value":"a"}]}"#);
     assert_reports(&import(1, base, "conflicts", siblings), "only some of the row's siblings");
     assert_eq!(values(&export(base, "conflicts")), ["a"], "a resolved conflict must not return");
 }
@@ -171,7 +171,11 @@ fn a_rotating_list_is_exported_in_one_state_or_not_at_all() {
     let rotate = move || redis(base, "LMOVE jobs jobs RIGHT LEFT");
 
     // Only the requests for later pages have a cursor.
-    let rotating_once = intercept(base, "&cursor=", move |before| (0..usize::from(before == 0)).for_each(|_| rotate()));
+    let rotating_once = intercept(base, "&cursor=", move |before| {
+        if before == 0 {
+            rotate();
+        }
+    });
     jobs.rotate_right(1);
     assert!(elements(&export(rotating_once, "redis0")) == jobs);
 

@@ -46,6 +46,7 @@ fn a_file_without_a_header_needs_its_columns() {
             (2, "--key user1", "user1,Ann\nuser20,Bob\n", "looks like data"),
             (2, "--key ann@example.org", "ann@example.org,Ann\n", "looks like data"),
             (2, flags, &format!("ID,Name,Town\n{people}"), "line 1 looks like a header"),
+            (2, flags, &format!("People,,\n,,\n{people}"), "line 1 looks like a title"),
             (2, "--key di --columns id,name,city", people, "--key names the column \"di\""),
             (2, "--key id --columns id,n", "1;2,5\n", "choose one with --delimiter"),
             (1, "--key id --columns id", people, "this row has 3"),
@@ -196,6 +197,9 @@ fn errors_name_nan_decimal_commas_and_no_break_spaces() {
             (1, "--key id", "{\"id\":\"NaN\u{a0}:1,5\",\"n\":[1,5],}", "trailing comma"),
         ],
     );
+    let table = crate::import::file("first\u{a0}name,n\nAnn,1\n");
+    let args = ["import", "b", table.path().to_str().unwrap(), "--key", "first name"];
+    assert_reports(&crate::faults::expect_exit(2, base, &args), "no-break space");
 }
 
 #[test]

@@ -68,6 +68,12 @@ pub(super) enum FileError {
     HeaderIsData { line: u64, cell: String },
     #[error("line {0} looks like a header; omit --columns, or skip it with --skip-lines {0}")]
     DataIsHeader(u64),
+    #[error(
+        "line {0} looks like a title, because it has one cell and a blank row follows; skip it with --skip-lines {0}"
+    )]
+    DataIsTitle(u64),
+    #[error("found no header with a column {key:?}; the name {column:?} has a no-break space (U+00A0 or U+202F)")]
+    NoBreakSpaceInHeader { key: String, column: String },
     #[error("{flag} names the column {name:?}, but the columns are {columns:?}")]
     NoColumn { flag: &'static str, name: String, columns: String },
     #[error(

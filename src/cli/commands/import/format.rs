@@ -46,6 +46,9 @@ pub(super) fn open_reader(mut input: Input, args: &FileArgs) -> Result<Box<dyn R
             return Err(FileError::TypeForJson(flag));
         }
     }
+    if parser.is_none() && start.is_empty() {
+        note("note: the file is empty; unless its bucket had no keys, the export was interrupted");
+    }
     let may_nest = args.rows.is_none() && args.format != Some(FileFormat::Jsonl) && start.starts_with('{');
     let detected = match &parser {
         Some(_) if start.is_empty() => return Err(FileError::Empty),
@@ -119,6 +122,7 @@ fn find_nested_rows(input: &mut Input, start: &str, parser: &ObjectParser) -> Re
         return Ok(None);
     }
     let mut is_row = parser.has_key(&document);
+    let has_wrapped_key = parser.has_wrapped_key(&document);
     let mut walker = Walker::new(Input::new(Box::new(Cursor::new(document)), u64::MAX), true);
     let mut with_key = Vec::new();
     let mut with_objects = Vec::new();
@@ -136,7 +140,7 @@ fn find_nested_rows(input: &mut Input, start: &str, parser: &ObjectParser) -> Re
     }
     match (with_key.len(), is_row) {
         // Each element is then reported with the fields that it does have.
-        (0, false) if with_objects.len() == 1 => Ok(with_objects.pop()),
+        (0, false) if with_objects.len() == 1 && !has_wrapped_key => Ok(with_objects.pop()),
         (0, _) | (1, false) => Ok(with_key.pop()),
         _ => {
             let paths = with_key.iter().map(|path| excerpt(path)).chain(is_row.then(|| TOP_LEVEL.to_owned()));

@@ -9,7 +9,7 @@ use csv::StringRecord;
 
 use super::args::FileArgs;
 use super::dialect::Dialect;
-use super::error::{FileError, HeaderCandidates};
+use super::error::{FileError, HeaderCandidates, NO_BREAK_SPACES};
 use super::key::KeySpec;
 use crate::protocol::types::parse::excerpt;
 
@@ -188,6 +188,10 @@ impl Search<'_> {
         // An unnamed column counts, or the row below such a header would be wider.
         let widest = lines.iter().min_by_key(|line| Reverse(line.filled + usize::from(line.starts_empty)));
         let columns = widest.map(|line| line.names.clone()).unwrap_or_default();
+        let is_key = |column: &&String| self.key.uses(&column.replace(NO_BREAK_SPACES, " "));
+        if let Some(column) = columns.iter().filter(|column| column.contains(NO_BREAK_SPACES)).find(is_key) {
+            return FileError::NoBreakSpaceInHeader { key, column: column.clone() };
+        }
 
         match (widest.is_some_and(|line| line.starts_empty), self.key.has_unnamed_column()) {
             (true, false) => FileError::KeyMayBeUnnamed { key, columns },

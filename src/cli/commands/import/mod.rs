@@ -125,12 +125,12 @@ fn check_whole(totals: &Totals) -> Result<(), Failure> {
         (
             totals.duplicates,
             "rows with a duplicate key",
-            "remove them, or name all columns of the key, as in --key a,b",
+            "remove duplicate rows, or name all columns of the key, as in --key a,b",
         ),
         (
             totals.different,
             "keys with a different value",
-            "--overwrite replaces them, and --skip-existing accepts them",
+            "--overwrite replaces different values, and --skip-existing accepts them",
         ),
         (totals.conflicts, "keys with new siblings", "`quorate siblings BUCKET KEY` shows how to resolve them"),
     ];
@@ -141,7 +141,7 @@ fn check_whole(totals: &Totals) -> Result<(), Failure> {
         return Ok(());
     }
     let exit = if totals.rejected > 0 { Exit::Failed } else { Exit::Siblings };
-    Err(Failure::new(exit, texts.join("\n"), advice.join("\n")))
+    Err(Failure::new(exit, texts.join("; "), advice.join("; ")))
 }
 
 async fn load_file<'a>(

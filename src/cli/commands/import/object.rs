@@ -46,6 +46,10 @@ impl ObjectParser {
         self.document(object).is_ok()
     }
 
+    pub(super) fn has_wrapped_key(&self, object: &str) -> bool {
+        matches!(self.document(object), Err(RowError::WrappedKey { .. }))
+    }
+
     pub(super) fn parse(&self, object: &str) -> Result<Row, RowError> {
         let Document { json, key, typed_by } = self.document(object)?;
         if let Some(store) = typed_by {

@@ -79,7 +79,7 @@ impl TableReader {
             let cells = table.cells(line).map_err(|source| FileError::Syntax { line, source })?;
             table.columns = column_names(&Vec::from_iter(cells.iter().map(|cell| &*cell.text)), line)?;
         } else {
-            table.use_named_columns(&args.columns, line)?;
+            table.use_named_columns(&args.columns, line, sample.lines().nth(found.lines_above + 1))?;
         }
 
         if !table.trim && table.record.len() > 1 && table.record.iter().skip(1).all(|cell| cell.starts_with(b" ")) {
@@ -92,12 +92,19 @@ impl TableReader {
     }
 
     /// Takes the header from `--columns`, so that the current record is a row.
-    fn use_named_columns(&mut self, names: &[String], line: u64) -> Result<(), FileError> {
+    fn use_named_columns(&mut self, names: &[String], line: u64, next_line: Option<&str>) -> Result<(), FileError> {
         self.columns = column_names(&Vec::from_iter(names.iter().map(String::as_str)), line)?;
         let pairs = self.columns.iter().zip(&self.record);
         let repeated = pairs.filter(|(name, cell)| name.as_bytes().eq_ignore_ascii_case(cell.trim_ascii())).count();
         if 2 * repeated > self.columns.len() {
             return Err(FileError::DataIsHeader(line));
+        }
+
+        // A spreadsheet pads a title with empty cells, so it has the width of a row.
+        let filled = self.record.iter().filter(|cell| !cell.is_empty()).count();
+        let is_blank = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte == self.delimiter);
+        if filled == 1 && next_line.is_some_and(is_blank) {
+            return Err(FileError::DataIsTitle(line));
         }
         self.first_row = Some(line);
         Ok(())
