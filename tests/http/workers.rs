@@ -92,6 +92,13 @@ async fn workers_are_listed_paused_resumed_and_run() {
     assert_ne!(client.control_worker("anti-entropy", WorkerCommand::Resume).await.unwrap().state, "paused");
     assert_eq!(paused(&nodes[0]), []);
 
+    for (command, status) in [("resume?for=1s", 400), ("pause?for=2h", 400), ("pause?for=1h", 200)] {
+        let response = raw_http::send(admin, "POST", &format!("/admin/workers/hints/{command}"), &[], b"").await;
+        assert_eq!((response.status, paused(&nodes[0]).len()), (status, usize::from(status == 200)), "{command}");
+    }
+    nodes[0].pause_for("hints", Duration::from_millis(1)).unwrap();
+    until("the pause ends by itself", || paused(&nodes[0]).is_empty()).await;
+
     // The first scheduled run is at least 30 seconds after startup, so this run is the triggered one.
     client.control_worker("expiry", WorkerCommand::Run).await.unwrap();
     let expiry = || nodes[0].workers_view().workers.into_iter().find(|worker| worker.name == "expiry").unwrap();

@@ -2,7 +2,7 @@
 //!
 //! A worker reports its progress and checks for a pause at *safe points*, where it holds no guard or lock and has no
 //! partial work. A pause therefore takes effect after a short delay and only postpones work. It does not survive a
-//! restart.
+//! restart, and can have a time limit.
 //!
 //! Triggering a worker ends its current sleep. A paused worker remembers the trigger. Only each worker's last error is
 //! kept.
@@ -17,7 +17,7 @@ use crate::dynamo::cluster::NodeContext;
 use crate::platform::env::{Clock, Env};
 use crate::protocol::membership::degradation::Cause;
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Setting, Wall};
+use crate::protocol::types::{Mono, Setting, Wall};
 
 /// A cloneable registry of a node's background workers.
 #[derive(Clone)]
@@ -87,14 +87,30 @@ impl WorkerRegistry {
     pub(crate) fn named(&self, name: &str) -> Option<Worker> {
         self.all().into_iter().find(|worker| worker.name() == name)
     }
+
+    /// Resumes the workers whose pause has reached its time limit.
+    pub(crate) fn end_expired_pauses(&self) {
+        let now = self.clock.now();
+        for worker in self.all() {
+            worker.inner.control.send_if_modified(|orders| {
+                orders.pause.take_if(|pause| matches!(*pause, Pause::Until(end) if end <= now)).is_some()
+            });
+        }
+    }
 }
 
 /// An operator's commands to a worker.
 #[derive(Clone, Copy, Debug, Default)]
 struct WorkerControl {
-    paused: bool,
+    pause: Option<Pause>,
     /// Number of manual triggers so far.
     runs: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Pause {
+    Until(Mono),
+    UntilResumed,
 }
 
 /// The activity and last error of a background worker.
@@ -170,7 +186,7 @@ impl Worker {
     /// Returns whether a pause has been requested.
     #[must_use]
     pub(crate) fn is_paused(&self) -> bool {
-        self.inner.control.borrow().paused
+        self.inner.control.borrow().pause.is_some()
     }
 
     /// Returns `paused`, `running` or `idle`.
@@ -185,12 +201,22 @@ impl Worker {
 
     /// Pauses the worker at its next safe point, until [`Worker::resume`] or a node restart.
     pub(crate) fn pause(&self) {
-        self.inner.control.send_modify(|orders| orders.paused = true);
+        self.inner.control.send_modify(|orders| orders.pause = Some(Pause::UntilResumed));
+    }
+
+    /// Pauses the worker for `time` from now. It replaces an earlier time limit, but adds none to a pause without one.
+    pub(crate) fn pause_for(&self, time: Duration) {
+        let end = self.inner.clock.now() + time;
+        self.inner.control.send_modify(|orders| {
+            if orders.pause != Some(Pause::UntilResumed) {
+                orders.pause = Some(Pause::Until(end));
+            }
+        });
     }
 
     /// Resumes a paused worker.
     pub(crate) fn resume(&self) {
-        self.inner.control.send_modify(|orders| orders.paused = false);
+        self.inner.control.send_modify(|orders| orders.pause = None);
     }
 
     /// Triggers a run now or, if the worker is paused, when it resumes.
@@ -206,7 +232,7 @@ impl Worker {
     pub(super) async fn wait_if_paused(&self) {
         if self.is_paused() {
             // Cannot fail, because the worker owns the sender.
-            let _ = self.inner.control.subscribe().wait_for(|orders| !orders.paused).await;
+            let _ = self.inner.control.subscribe().wait_for(|orders| orders.pause.is_none()).await;
         }
     }
 
@@ -353,6 +379,20 @@ mod tests {
         assert!(rests.as_mut().now_or_never().is_none(), "it is paused");
         worker.resume();
         assert!(rests.await);
+    }
+
+    #[test]
+    fn only_a_pause_whose_time_has_passed_ends_by_itself() {
+        let registry = WorkerRegistry::new(&Env::real());
+        let workers = ["over", "running", "unlimited"].map(|name| registry.register(name, "Digs.", None));
+        workers[2].pause();
+        for worker in &workers {
+            worker.pause_for(Duration::from_secs(3600));
+        }
+        workers[0].pause_for(Duration::ZERO);
+        workers[2].pause_for(Duration::ZERO);
+        registry.end_expired_pauses();
+        assert_eq!(workers.map(|worker| worker.is_paused()), [false, true, true]);
     }
 
     #[test]

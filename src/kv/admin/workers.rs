@@ -1,6 +1,7 @@
 //! Admin API for listing and controlling background workers.
 
 use std::str::FromStr;
+use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,12 @@ pub trait WorkerAdmin: Send + Sync {
     /// Pauses, resumes or triggers a worker and returns its new status.
     fn steer(&self, name: &str, command: WorkerCommand) -> Result<WorkerView, Error> {
         let _ = command;
+        Err(unknown_worker(name, &self.workers_view()))
+    }
+
+    /// Pauses a worker, which resumes by itself after `time` unless it was already paused without a time limit.
+    fn pause_for(&self, name: &str, time: Duration) -> Result<WorkerView, Error> {
+        let _ = time;
         Err(unknown_worker(name, &self.workers_view()))
     }
 }
@@ -118,7 +125,7 @@ pub struct WorkerView {
     pub name: String,
     /// One-sentence description of the worker.
     pub about: String,
-    /// `running`, `idle`, `paused` (until it is resumed, or the node starts again).
+    /// `running`, `idle`, `paused` (until it is resumed, its time limit passes or the node starts again).
     pub state: String,
     /// Progress of the current run in worker-specific units. Absent if idle or unknown.
     pub done: Option<u64>,

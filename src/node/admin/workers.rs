@@ -1,5 +1,7 @@
 //! The worker admin API: lists, pauses, resumes and triggers background workers.
 
+use std::time::Duration;
+
 use tracing::info;
 
 use crate::dynamo::repair::{Report, Worker, WorkerStatus};
@@ -30,6 +32,16 @@ impl WorkerAdmin for Node {
             WorkerCommand::Run => worker.run(),
         }
 
+        node.publish_heartbeat_flags();
+        Ok(view(&worker))
+    }
+
+    fn pause_for(&self, name: &str, time: Duration) -> Result<WorkerView, Error> {
+        let node = &self.services().state;
+        let worker = node.worker_registry.named(name).ok_or_else(|| unknown_worker(name, &self.workers_view()))?;
+
+        info!(worker = name, ?time, "pausing a worker for a limited time");
+        worker.pause_for(time);
         node.publish_heartbeat_flags();
         Ok(view(&worker))
     }

@@ -23,6 +23,7 @@ pub(super) async fn run(services: Arc<NodeServices>) {
         node.busy.store(demand.record(all - answered), Ordering::Release);
         answered = all;
 
+        node.worker_registry.end_expired_pauses();
         node.publish_heartbeat_flags();
         services.layouts.observe_layouts();
         node.cache.maintain();

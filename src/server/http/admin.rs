@@ -23,7 +23,7 @@ use crate::kv::admin::{
     ClockConfirmation, ConfirmedClock, DiskFault, DiskFaultView, DrainView, FaultRequest, FaultsView, HintsView,
     HintsWaited, InitView, LayoutAdmin, Members, NodesView, REPAIR_ID, RegionsView, RepairBegun, RepairRequest,
     RingView, SNAPSHOT_ID, SnapshotBegun, SnapshotRequest, SnapshotsView, StalenessView, Status, TombstonesView,
-    WithDegraded, WorkerView, WorkersView,
+    WithDegraded, WorkerCommand, WorkerView, WorkersView,
 };
 use crate::kv::{Error, ErrorCode};
 use crate::protocol::types::Wall;
@@ -268,7 +268,9 @@ pub(super) const TABLE: &[Endpoint] = &[
     Endpoint {
         path: "/admin/workers/{name}/{verb}",
         id: "steerWorker",
-        description: "Control a background worker: `pause`, `resume` or `run`",
+        description: "Control a background worker: `pause`, `resume` or `run`. A pause with `for`, such as `30s`, ends by \
+            itself",
+        parameters: &["for"],
         answers: &[ok(&[json_of::<WorkerView>()])],
         problems: &[NOT_FOUND_ERRORS],
         serve: Some(|call| immediate(control_worker(&call))),
@@ -564,5 +566,11 @@ async fn wait_for_hints(call: Call<'_>) -> Result<Reply, Problem> {
 }
 
 fn control_worker(call: &Call<'_>) -> Result<Reply, Problem> {
-    json(&call.api.node.steer(call.path_param("name"), call.path_param("verb").parse()?)?)
+    let name = call.path_param("name");
+    let command: WorkerCommand = call.path_param("verb").parse()?;
+    json(&match call.query.pause_time()? {
+        None => call.api.node.steer(name, command)?,
+        Some(time) if command == WorkerCommand::Pause => call.api.node.pause_for(name, time)?,
+        Some(_) => return Err(Problem::bad_parameter("for applies only to pause; remove it")),
+    })
 }

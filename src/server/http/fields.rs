@@ -185,6 +185,11 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
         ValueFormat::Number(0, u64::MAX),
         "the cutoff from an earlier response, to keep waiting for the same hints",
     ),
+    field(
+        "for",
+        ValueFormat::Pattern("^[0-9]{1,3}(ms|s)$"),
+        "with `pause`, the time after which the worker resumes, unless it was paused without one; at most 1h",
+    ),
     field("offset", ValueFormat::Number(0, i64::MAX as u64), "the position in a snapshot's file; default 0"),
     field(
         "length",

@@ -30,6 +30,9 @@ const MAX_CONTENT_TYPE: usize = 255;
 /// The longest timeout a request may ask for.
 const MAX_TIMEOUT: Duration = RequestLimits::MAX_TIMEOUT;
 
+/// Longest time limit of a worker's pause.
+const MAX_PAUSE: Duration = Duration::from_secs(3600);
+
 /// The parameters whose values are compared with the fields of an index.
 const OPERANDS: [&str; 5] = ["eq", "from", "below", "through", "begins_with"];
 
@@ -225,6 +228,13 @@ impl<'a> Query<'a> {
         Ok(wait)
     }
 
+    pub(super) fn pause_time(&self) -> Result<Option<Duration>, Problem> {
+        match self.parsed("for", parse::duration)? {
+            Some(time) if time > MAX_PAUSE => Err(Problem::bad_parameter("for must be at most 1h")),
+            time => Ok(time),
+        }
+    }
+
     pub(super) fn list_range(&self) -> Result<ListRange, Problem> {
         let range = ListRange {
             index: self.index_query()?.map(Box::new),
@@ -382,6 +392,7 @@ fn inapplicable_parameter(name: &str, allowed: &[&str]) -> Problem {
         (fields::CHANGES, "change feeds"),
         (&["all"][..], "lists of buckets"),
         (&["until"][..], "waiting for hints"),
+        (&["for"][..], "pausing a worker"),
         (&["strict"][..], "readiness probes"),
     ];
     let used: Vec<&str> = uses.iter().filter(|(names, _)| names.contains(&name)).map(|(_, what)| *what).collect();
