@@ -114,7 +114,7 @@ pub(super) async fn dev(mut args: DevArgs) -> Result<(), Failure> {
     privacy::create(&root).map_err(|error| write_failure(&root, &error))?;
     privacy::restrict_own(&root, is_node);
     let (sender, mut actions) = mpsc::channel(NODE_ACTION_CAPACITY);
-    let host: Arc<dyn FaultHost> = Arc::new(SharedProcess(sender));
+    let host: Arc<dyn FaultHost> = Arc::new(SharedProcess::new(sender));
     let mut nodes = Vec::new();
     let started = start(&args, &root, &mut nodes, &host);
     let ended = tokio::select! {

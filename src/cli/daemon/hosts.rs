@@ -1,5 +1,6 @@
 //! [`FaultHost`] implementations that crash and restart nodes for fault injection in `server` and `dev`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rustix::process::{Signal, getpid, kill_process};
@@ -7,6 +8,7 @@ use tokio::sync::mpsc::Sender;
 
 use crate::node::FaultHost;
 use crate::platform::env::Env;
+use crate::protocol::types::sync::Mutex;
 
 /// Delay before the process kills itself, so that the response to the kill request can be sent.
 const KILL_DELAY: Duration = Duration::from_millis(100);
@@ -31,6 +33,10 @@ impl FaultHost for OwnProcess {
     fn revive(&self, _node: &str) -> bool {
         false
     }
+
+    fn can_revive(&self, _node: &str) -> bool {
+        false
+    }
 }
 
 /// A request to kill or restart the named `quorate dev` node.
@@ -41,15 +47,35 @@ pub(crate) enum NodeAction {
 }
 
 /// A process with several nodes. Forwards kill and restart requests to the `quorate dev` main loop.
-#[derive(Debug)]
-pub(crate) struct SharedProcess(pub(crate) Sender<NodeAction>);
+pub(crate) struct SharedProcess {
+    actions: Sender<NodeAction>,
+    killed: Mutex<BTreeSet<String>>,
+}
+
+impl SharedProcess {
+    pub(crate) fn new(actions: Sender<NodeAction>) -> Self {
+        Self { actions, killed: Mutex::default() }
+    }
+}
 
 impl FaultHost for SharedProcess {
     fn kill(&self, node: &str) -> bool {
-        self.0.try_send(NodeAction::Kill(node.to_owned())).is_ok()
+        let is_sent = self.actions.try_send(NodeAction::Kill(node.to_owned())).is_ok();
+        if is_sent {
+            self.killed.lock().insert(node.to_owned());
+        }
+        is_sent
     }
 
     fn revive(&self, node: &str) -> bool {
-        self.0.try_send(NodeAction::Restart(node.to_owned())).is_ok()
+        let is_sent = self.actions.try_send(NodeAction::Restart(node.to_owned())).is_ok();
+        if is_sent {
+            self.killed.lock().remove(node);
+        }
+        is_sent
+    }
+
+    fn can_revive(&self, node: &str) -> bool {
+        self.killed.lock().contains(node)
     }
 }

@@ -25,6 +25,8 @@ pub(crate) trait FaultHost: Send + Sync {
     fn kill(&self, node: &str) -> bool;
     /// Restarts a killed node. Returns `false` if this host does not run it.
     fn revive(&self, node: &str) -> bool;
+    /// Returns whether this host has killed a node and can restart it.
+    fn can_revive(&self, node: &str) -> bool;
 }
 
 /// A host that cannot kill or restart nodes.
@@ -36,6 +38,10 @@ impl FaultHost for NoHost {
     }
 
     fn revive(&self, _node: &str) -> bool {
+        false
+    }
+
+    fn can_revive(&self, _node: &str) -> bool {
         false
     }
 }

@@ -530,7 +530,14 @@ impl HealthCheck<'_> {
         if !up.is_up(member.store) {
             let reason = status.map_or("this node sends no heartbeats until it serves", |status| &status.why);
             let text = format!("{} at {} is down: {reason}", member.name, self.node.peers.address_of(member));
-            list.add_with_command("member_down", text, "quorate members");
+            let is_killed =
+                self.node.fault_injection.as_ref().is_some_and(|faults| faults.host.can_revive(&member.name));
+            let command = if is_killed {
+                format!("quorate fault heal {}", quoted(&member.name))
+            } else {
+                "quorate members".to_owned()
+            };
+            list.add_with_command("member_down", text, &command);
         }
 
         if up.lacks_layout(member.store) {
