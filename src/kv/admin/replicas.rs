@@ -27,6 +27,9 @@ pub struct ReplicaCopy {
     pub state: CopyState,
     /// Digest of the copy, if there is one. Replicas that agree have equal digests.
     pub digest: Option<String>,
+    /// The latest dot of each actor whose writes this copy includes, also of deletes and of values since replaced.
+    #[serde(default)]
+    pub version_vector: Vec<String>,
     /// Number of siblings that a read of this copy would return.
     pub sibling_count: usize,
     /// The newest 16 of those siblings.

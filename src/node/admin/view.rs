@@ -18,9 +18,9 @@ use crate::kv::admin::{
 use crate::kv::usage::Effect;
 use crate::node::inspect::build_report;
 use crate::node::requests::describe;
-use crate::node::requests::observation::observe;
 use crate::node::{Node, NodeServices};
 use crate::platform::env::BoxFuture;
+use crate::platform::request::Client;
 use crate::platform::security::Security;
 use crate::protocol::ring::Layout;
 use crate::protocol::types::{ObjectId, StoreId};
@@ -121,11 +121,13 @@ impl NodeView for Node {
 
     fn replicas(&self, id: ObjectId, timeout: Duration) -> BoxFuture<'_, Result<ReplicasView, Error>> {
         self.with_services(move |services| {
-            observe(&services.state, describe::on_key("replicas", Effect::Read, &id), None, false, move |_| {
-                Box::pin(async move {
-                    services.state.ensure_serving()?;
-                    services.state.inspector.replicas(id, timeout).await
-                })
+            Box::pin(async move {
+                // Rate limits apply, but the request is not counted: the console repeats it while it shows a key, which
+                // would make that key one of the busiest.
+                let node = &services.state;
+                node.usage.meter.admit(&Client::current(), &describe::on_key("replicas", Effect::Read, &id))?;
+                node.ensure_serving()?;
+                node.inspector.replicas(id, timeout).await
             })
         })
     }

@@ -52,6 +52,11 @@ impl Inspector {
                 Ok(_) => CopyState::Value,
                 Err(state) => *state,
             },
+            version_vector: object
+                .iter()
+                .flat_map(|object| object.context().iter())
+                .map(|dot| dot.to_string())
+                .collect(),
             digest: object.ok().map(|object| object.digest().to_string()),
             sibling_count: siblings.len(),
             siblings: siblings.into_iter().take(MAX_SIBLINGS).map(preview).collect(),
