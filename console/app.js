@@ -6,6 +6,7 @@ import { mayDiscard, mayNavigate } from './lib/draft.js';
 import { time } from './lib/format.js';
 import { useLabHistory } from './lib/lab-history.js';
 import { useResource } from './lib/resource.js';
+import { canSee, rightsOf } from './lib/rights.js';
 import { link, useRoute } from './lib/route.js';
 import { html, render, useEffect, useRef, useState } from './lib/ui.js';
 import { BusiestPage } from './pages/busiest.js';
@@ -17,34 +18,45 @@ import { Loaded, NoData, Notice, State } from './parts/basics.js';
 import { Confirmation } from './parts/confirm.js';
 import { TokenForm } from './parts/token-form.js';
 
+const monitors = (can) => can('monitor');
 const PAGES = [
-  { name: 'overview', title: 'Overview', Page: OverviewPage },
-  { name: 'ring', title: 'Ring', Page: RingPage },
-  { name: 'data', title: 'Data', Page: DataPage, usesData: true },
-  { name: 'busiest', title: 'Busiest', Page: BusiestPage, usesData: true },
-  { name: 'quorum', title: 'Try a quorum', Page: QuorumPage, usesData: true },
+  { name: 'overview', title: 'Overview', Page: OverviewPage, isAllowed: monitors },
+  { name: 'ring', title: 'Ring', Page: RingPage, isAllowed: monitors },
+  { name: 'data', title: 'Data', Page: DataPage, usesData: true, isAllowed: canSee },
+  { name: 'busiest', title: 'Busiest', Page: BusiestPage, usesData: true, isAllowed: () => true },
+  { name: 'quorum', title: 'Try a quorum', Page: QuorumPage, usesData: true, isAllowed: (can) => can('read') },
 ];
 
 function App() {
-  const access = useResource(getAccess, [], { intervalMs: POLL_MS });
-  const [hasToken, setHasToken] = useState(session.hasToken());
-  const setToken = (token) => {
-    session.setToken(token);
-    setHasToken(session.hasToken());
+  const [signOuts, setSignOuts] = useState(0);
+  const access = useResource(getAccess, [signOuts], { intervalMs: POLL_MS });
+  const signOut = () => {
+    session.forgetToken();
+    setSignOuts(signOuts + 1);
   };
-  return html`<${Loaded} resource=${access.data ? { data: access.data } : access}>
-    ${(rules) =>
-      rules.needs_token && !hasToken
-        ? html`<${TokenForm} onToken=${setToken} />`
-        : html`<${Console} access=${rules} isOffline=${access.error} signOut=${hasToken && (() => setToken(null))} />`}
-  <//>`;
+  const signIn = (token) => {
+    session.setToken(token);
+    access.reload();
+  };
+  const rules = access.data;
+  const isRejected = access.error?.status === 401;
+  const asksForToken = isRejected || rules?.grants === null;
+  // The pages stay behind the form, so that a token that is revoked or expires costs no draft.
+  return html`${asksForToken && html`<${TokenForm} isRejected=${isRejected} onToken=${signIn} />`}
+    <div hidden=${asksForToken}>
+      ${rules?.grants
+        ? html`<${Console} access=${{ ...rules, can: rightsOf(rules.grants) }} isOffline=${access.error} signOut=${rules.needs_token && signOut} />`
+        : !asksForToken && html`<${Loaded} resource=${access} />`}
+    </div>
+    <${Confirmation} />`;
 }
 
 function Console({ access, isOffline, signOut }) {
   const route = useRoute(mayNavigate);
-  const cluster = useCluster();
+  const cluster = useCluster(access.can('monitor'));
   const status = cluster.status.data;
-  const current = PAGES.find((page) => page.name === route.page) ?? PAGES[0];
+  const pages = PAGES.filter((page) => page.isAllowed(access.can));
+  const current = pages.find((page) => page.name === route.page) ?? pages[0];
   const labHistory = useLabHistory();
   // The navigation returns to each page's last selection.
   const selections = useRef({ quorum: { bucket: labHistory.lesson.bucket, key: labHistory.lesson.key } }).current;
@@ -59,7 +71,7 @@ function Console({ access, isOffline, signOut }) {
     <header class="top">
       <a class="brand" href=${link('overview')}><img src="icon.svg" alt="" />Quorate</a>
       <nav aria-label="Pages">
-        ${PAGES.map(
+        ${pages.map(
           (page) =>
             html`<a href=${link(page.name, selections[page.name])} aria-current=${page === current && 'page'}>${page.title}</a>`,
         )}
@@ -82,7 +94,6 @@ function Console({ access, isOffline, signOut }) {
           : html`<${current.Page} params=${route.params} ...${{ cluster, access, labHistory }} />`}
       </div>
     </main>
-    <${Confirmation} />
   `;
 }
 

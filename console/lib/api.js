@@ -9,16 +9,22 @@ const ACCESS_TIMEOUT_MS = 8000;
 
 /** The token lives in this tab's session storage, so it never appears in a URL or a cookie. */
 export const session = {
-  hasToken: () => sessionStorage.getItem(TOKEN) !== null,
-  setToken: (token) => (token ? sessionStorage.setItem(TOKEN, token) : sessionStorage.removeItem(TOKEN)),
+  forgetToken: () => sessionStorage.removeItem(TOKEN),
+  setToken(token) {
+    sessionStorage.setItem(TOKEN, token);
+    dispatchEvent(new Event('token'));
+  },
 };
 
 /** The client port's URL, if the admin port does not pass requests to the client API. */
 let clientRoot;
 
-/** Asks the node what the console may do on this address, and where requests for data go. */
+/** Asks the node what the console may do on this address and with this token, and where requests for data go. */
 export async function getAccess() {
-  const access = await request('GET', 'console/access.json', { timeoutMs: ACCESS_TIMEOUT_MS });
+  const access = await request('GET', 'console/access.json', { timeoutMs: ACCESS_TIMEOUT_MS }).catch((error) => {
+    if (error.status === 401) session.forgetToken();
+    throw error;
+  });
   clientRoot = access.client_address && `${location.protocol}//${access.client_address}/`;
   return access;
 }
@@ -72,15 +78,20 @@ export async function request(method, path, { query = {}, headers = {}, body, js
     throw new ApiError({ status: 0, title: 'No response', detail, outcome });
   }
   const document = response.headers.get('Content-Type')?.includes('json') ? parse(text) : null;
-  if (response.ok) return document;
-  const problem = { title: 'Request failed', detail: `HTTP ${response.status}`, ...document, status: response.status };
+  const [floor, trace] = ['Quorate-Floor', 'Quorate-Explain'].map((name) => response.headers.get(name));
+  if (response.ok) return floor ? { ...document, floor } : document;
+  const explain = trace && JSON.parse(fromBase64(trace));
+  const problem = { title: 'Request failed', detail: `HTTP ${response.status}`, explain, ...document, status: response.status };
   throw method !== 'GET' && path.startsWith('v1/') ? writeError(problem) : new ApiError(problem);
 }
 
 /** A browser repeats a request whose connection breaks, so a node that cannot serve may have refused only the second copy. */
 export function writeError(problem) {
   const lacksService = problem.status >= 500 || problem.status === 429 || problem.code === 'idempotency_in_flight';
-  return new ApiError(lacksService ? { ...problem, outcome: 'unknown' } : problem);
+  return new ApiError(lacksService ? { ...problem, outcome: 'unknown', wasRefused: problem.outcome === 'not_applied' } : problem);
 }
+
+/** Decodes base64url, to one character for each byte. */
+export const fromBase64 = (text) => atob(text.replaceAll('-', '+').replaceAll('_', '/'));
 
 export const get = (path, query, via) => request('GET', path, { query, via });

@@ -13,10 +13,11 @@ export const HISTORY_MS = 120_000;
 
 const COLORS = ['#4f6bed', '#f0a030', '#1fae94', '#d9569b', '#8f62dd', '#7fb238', '#e2654a', '#35a7d9'];
 
-export function useCluster() {
-  const status = useResource(() => get('admin/status'), [], { intervalMs: POLL_MS });
+export function useCluster(canMonitor) {
+  const poll = (load) => useResource(() => (canMonitor ? load() : undefined), [canMonitor], { intervalMs: POLL_MS });
+  const status = poll(() => get('admin/status'));
   const previous = useRef({ history: [] });
-  const reports = useResource(async () => (previous.current = await sample(previous.current)), [], { intervalMs: POLL_MS });
+  const reports = poll(async () => (previous.current = await sample(previous.current)));
   const entries = reports.data?.nodes;
   const members = [...(status.data?.members ?? [])]
     .sort((a, b) => byName(a.name, b.name))

@@ -12,12 +12,18 @@ const setFault = (via, json) => request('POST', 'admin/faults', { json, via });
 const setDiskFault = (via, json) => request('POST', 'admin/faults/disk', { json, via });
 
 export const cut = (node) => setFault(node, { kind: 'cut' });
-export const slow = (node) => setFault(node, { kind: 'slow', ms: SLOW_MS });
 export const slowDisk = (node) => setDiskFault(node, { kind: 'slow', ms: SLOW_DISK_MS });
 export const hangDisk = (node) => setDiskFault(node, { kind: 'hang' });
 export const healConnected = () => setFault(undefined, { kind: 'heal' });
 
-/** Clears a node's faults, and the other ends of its links, which `quorate fault` also sets. */
+/** Delays a node's links at both ends, because each end delays only the calls that it makes. */
+export async function slow(node, members) {
+  const fault = { kind: 'slow', ms: SLOW_MS };
+  await setFault(node, fault);
+  await Promise.allSettled(members.filter(({ name }) => name !== node).map(({ name }) => setFault(name, { ...fault, peer: node })));
+}
+
+/** Clears a node's faults, and the other ends of its links. */
 export async function heal(node, members) {
   const peers = members.filter(({ name }) => name !== node);
   await Promise.allSettled(peers.map(({ name }) => setFault(name, { kind: 'heal', peer: node })));
@@ -29,10 +35,11 @@ export async function heal(node, members) {
   }
 }
 
-/** Pauses or resumes the background repair of every member that responds. */
-export async function pauseRepair(isPaused, members) {
+/** Pauses or resumes the background repair of every member that responds. A pause with `ms` ends by itself. */
+export async function pauseRepair(isPaused, members, ms) {
+  const query = ms === undefined ? {} : { for: `${ms}ms` };
   const verb = isPaused ? 'pause' : 'resume';
-  const send = (via) => REPAIR_WORKERS.map((worker) => request('POST', `admin/workers/${worker}/${verb}`, { via }));
+  const send = (via) => REPAIR_WORKERS.map((worker) => request('POST', `admin/workers/${worker}/${verb}`, { via, query }));
   const results = await Promise.allSettled(members.flatMap(({ name }) => send(name)));
   const denied = results.find(({ reason }) => reason?.isDenied);
   if (denied) throw denied.reason;
@@ -69,7 +76,7 @@ export function describeFaults(faults, diskFault) {
   const describe = (kind) => {
     const same = faults.filter((fault) => fault.kind === kind);
     const peers = names(same.map((fault) => fault.peer ?? ''));
-    const phrases = { cut: `Cut off from ${peers}`, slow: `${same[0].ms} ms delay to ${peers}`, pause: 'Paused' };
+    const phrases = { cut: `Cut off from ${peers}`, slow: `${same[0].ms} ms delay to and from ${peers}`, pause: 'Paused' };
     return phrases[kind] ?? `Clock is off by ${same[0].ms} ms`;
   };
   const describeDisk = ({ kind, ms }) => (kind === 'hang' ? 'Disk is hung' : `Disk flushes take ${ms} ms longer`);

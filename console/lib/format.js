@@ -36,3 +36,9 @@ export function names(list) {
   const sorted = [...list].sort(byName);
   return sorted.length > 4 ? `${sorted.slice(0, 3).join(', ')} and ${sorted.length - 3} more` : sorted.join(', ');
 }
+
+/** Names a sibling by the start of its value. */
+export function quote({ deleted, value }) {
+  if (value === undefined) return deleted ? 'a delete' : 'binary data';
+  return `“${value.replace(/^(.{40}).+/su, '$1…')}”`;
+}

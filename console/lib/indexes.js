@@ -16,6 +16,33 @@ export async function getIndexes({ bucket, role, mode }) {
   return (await get(`${path(bucket)}/indexes`)).indexes;
 }
 
+/** Returns whether JSON has a scalar at a pointer. A `*`, or an array at the end, stands for each element. */
+function hasTerm(json, [step, ...rest]) {
+  if (step === undefined) return [json].flat().some((term) => term !== undefined && !(term instanceof Object));
+  if (step === '*' && Array.isArray(json)) return json.some((element) => hasTerm(element, rest));
+  const name = step.replaceAll('~1', '/').replaceAll('~0', '~');
+  return json instanceof Object && Object.hasOwn(json, name) && hasTerm(json[name], rest);
+}
+
+/** Returns why a value has no row in an index, if it has none. */
+function whyNotIndexed(text, { fields }) {
+  try {
+    const json = JSON.parse(text);
+    const missing = fields.find((field) => !hasTerm(json, field.split('/').slice(1)));
+    return missing && `it has no usable ${missing}`;
+  } catch {
+    return 'it is not valid JSON';
+  }
+}
+
+/** Returns a warning if `text` would be missing from an index that has one of the `old` values, or from any if it is new. */
+export async function indexWarning(settings, text, old) {
+  if (text === undefined) return undefined;
+  const hadRow = (index) => old.length === 0 || old.some(({ value }) => !whyNotIndexed(value, index));
+  const left = (await getIndexes(settings)).filter((index) => hadRow(index) && whyNotIndexed(text, index));
+  return left.map((index) => `Queries of index ${index.name} will not find this value, because ${whyNotIndexed(text, index)}.`).join(' ');
+}
+
 /** Returns the typed operands up to the first empty one. */
 export function leadingOperands(conditions) {
   const typed = [...EQUALS.map((name) => conditions[name] ?? ''), ''];

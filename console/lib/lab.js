@@ -4,23 +4,28 @@ import { confirm } from '../parts/confirm.js';
 import { get } from './api.js';
 import * as experiment from './experiment.js';
 import * as faults from './faults.js';
-import { PLAYGROUND, getReplicas, objectId } from './objects.js';
+import { PLAYGROUND, getBucket, getReplicas, objectId } from './objects.js';
 import { useAction, useResource } from './resource.js';
+import { patternsOf } from './rights.js';
 import { setParams } from './route.js';
 import { useState } from './ui.js';
 
 const RECONNECT_TIMEOUT_MS = 15_000;
 
 /** `hasRelay` tells whether the page can reach the other nodes. Without it, faults apply to the connected node. */
-export function useLab(params, cluster, hasRelay, labHistory) {
-  const { bucket = PLAYGROUND, key = 'fruit', r = '1', w = 'quorum' } = params;
+export function useLab(params, cluster, { can, grants }, hasRelay, labHistory) {
+  const readable = can('read', PLAYGROUND) ? PLAYGROUND : patternsOf(grants, 'read')[0].replace('*', PLAYGROUND);
+  const { bucket = readable, key = 'fruit', r = '1', w = 'quorum' } = params;
   const [draft, setDraft] = useState({ value: 'apple', repairs: true });
   const via = hasRelay ? (params.via ?? cluster.status.data?.node) : undefined;
   const request = { bucket, key, r, w, via, ...draft };
   const id = objectId(bucket, key);
 
   const inspect = () => (hasRelay ? faults.inspectThroughRelay(id) : getReplicas(id));
-  const copies = useResource(inspect, [bucket, key, hasRelay], { intervalMs: 1000 });
+  const settings = useResource(() => getBucket(bucket), [bucket]);
+  const refusal = settings.data && experiment.unsupported(settings.data);
+  const canShow = Boolean(settings.data) && !refusal;
+  const copies = useResource(() => (canShow ? inspect() : undefined), [bucket, key, hasRelay, canShow], { intervalMs: 1000 });
   const repairPaused = useResource(() => hasRelay && faults.isRepairPaused(), [hasRelay], { intervalMs: 2000 });
   const action = useAction();
 
@@ -29,15 +34,14 @@ export function useLab(params, cluster, hasRelay, labHistory) {
     setParams(shared);
   }
   async function run(step) {
-    let result;
-    const succeeded = await action.run(async () => (result = await step()));
+    const succeeded = await action.run(step);
     copies.reload();
     repairPaused.reload();
-    return succeeded && result !== false;
+    return succeeded;
   }
   async function send(perform, changes = {}) {
     update(changes);
-    const entry = await perform(id, { ...request, ...changes }, inspect);
+    const entry = await perform(id, { ...request, ...changes }, inspect, labHistory.log);
     labHistory.record(entry);
     return !entry.error;
   }
@@ -46,25 +50,29 @@ export function useLab(params, cluster, hasRelay, labHistory) {
 
   return {
     ...labHistory,
-    ...{ request, update, copies, isRepairPaused: repairPaused.data, isBusy: action.isBusy, error: action.error },
+    ...{ request, update, refusal, canWrite: can('write', bucket), copies: settings.data ? copies : settings },
+    ...{ isRepairPaused: repairPaused.data, isBusy: action.isBusy, error: action.error },
     write: async (changes) => (await mayOverwrite()) && run(() => send(experiment.write, changes)),
     read: (changes) => run(() => send(experiment.read, changes)),
     cut: (node) => run(() => faults.cut(hasRelay && node)),
-    slow: (node) => run(() => faults.slow(hasRelay && node)),
+    slow: (node) => run(() => faults.slow(hasRelay && node, hasRelay ? cluster.members : [])),
     slowDisk: (node) => run(() => faults.slowDisk(hasRelay && node)),
     hangDisk: (node) => run(() => faults.hangDisk(hasRelay && node)),
     heal: (node) => run(() => (hasRelay ? faults.heal(node, cluster.members) : faults.healConnected())),
     pauseRepair: (isPaused) => run(() => faults.pauseRepair(isPaused, cluster.members)),
-    /** Heals a node and reads from all replicas, with background repair paused so that only the read can repair it. */
+    /**
+     * Heals a node and reads from all replicas, with background repair paused so that only the read can repair it. The
+     * pause has a time limit, because the tab may close. Setting that to zero leaves an operator's own pause in place.
+     */
     healAndRepair: (node, coordinator) =>
       run(async () => {
         try {
-          await faults.pauseRepair(true, cluster.members);
+          await faults.pauseRepair(true, cluster.members, RECONNECT_TIMEOUT_MS);
           await faults.heal(node, cluster.members);
           await waitUntilUp(node, coordinator);
           return await send(experiment.read, { via: coordinator, r: 'all', repairs: true });
         } finally {
-          await faults.pauseRepair(false, cluster.members);
+          await faults.pauseRepair(true, cluster.members, 0);
         }
       }),
   };

@@ -1,6 +1,6 @@
 // Reads and writes of objects. An object's ID is `{ bucket, key_b64 }`, because a key can be any bytes.
 
-import { get, request, writeError } from './api.js';
+import { fromBase64, get, request } from './api.js';
 
 const ENVELOPE = { Accept: 'application/vnd.quorate.object+json' };
 
@@ -22,12 +22,13 @@ export function toBase64(text) {
 /** Shows base64 as text, with `\xNN` for the bytes that are not printable ASCII. */
 export function escapeBytes(base64) {
   try {
-    const binary = atob(base64.replaceAll('-', '+').replaceAll('_', '/'));
-    return binary.replace(/[^ -[\]-~]/g, (byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, '0')}`);
+    return fromBase64(base64).replace(/[^ -[\]-~]/g, (byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, '0')}`);
   } catch {
     return base64;
   }
 }
+
+export const randomKey = () => crypto.getRandomValues(new Uint32Array(4)).join('-');
 
 export const objectId = (bucket, key) => ({ bucket, key_b64: toBase64(key) });
 
@@ -36,6 +37,15 @@ const path = (api, bucket) => `v1/${api}/${encodeURIComponent(bucket)}`;
 export const getBucket = (bucket) => get(path('buckets', bucket));
 export const listKeys = (bucket, role, query) => get(`${path('buckets', bucket)}/${role === 'cache' ? 'cached-keys' : 'keys'}`, query);
 export const getOwners = ({ bucket, key_b64 }) => get(path('owners', bucket), { key_b64 });
+
+/** Changes some of the `settings` that were read, and fails if another client has changed any since. */
+export function updateBucket(settings, changes) {
+  const { bucket, configured, defaults, etag } = settings;
+  // A PUT replaces all settings. Those that follow the cluster's defaults must go on doing so.
+  const own = Object.entries(settings).filter(([name]) => (configured ? !defaults.includes(name) : name === 'regions'));
+  const headers = configured ? { 'If-Match': `"${etag}"` } : { 'If-None-Match': '*' };
+  return request('PUT', path('buckets', bucket), { headers, json: { ...Object.fromEntries(own), ...changes } });
+}
 
 export async function getReplicas({ bucket, key_b64 }, via) {
   return (await get(path('replicas', bucket), { key_b64, timeout: '600ms' }, via)).replicas;
@@ -47,29 +57,8 @@ export function sendObject(method, { bucket, key_b64 }, { query, headers, ...res
   return request(method, path('kv', bucket), options);
 }
 
-/**
- * Applies a `put` or `delete` to exactly the state that was `read`. A concurrent write survives as a sibling or, where
- * the bucket checks conditions, fails this one. A batch carries metadata that a browser cannot put in a header.
- */
-export async function replace(id, settings, read, operation) {
-  const isAtomic = settings.mode === 'linearizable' || (settings.role === 'cache' && !hasSource(settings));
-  const condition = read.siblings.length ? { if_match: `"${read.etag}"` } : { if_none_match: '*' };
-  // With a key, a copy that the browser repeats does not conflict with the first.
-  const idempotency_key = crypto.getRandomValues(new Uint32Array(4)).join('-');
-  const ops = [{ ...id, ...operation, idempotency_key, ...(isAtomic ? condition : { context: read.context }) }];
-  const [{ status, outcome, error }] = (await request('POST', 'v1/batch', { json: { ops } })).results;
-  if (error) throw writeError({ ...error, status, outcome });
-}
-
 /** Applies a JSON change to a counter, set or map. A removal covers only what was `read`. */
 export function patch(id, { context }, body, idempotencyKey) {
   const headers = { 'Content-Type': 'application/json', 'Idempotency-Key': idempotencyKey };
   return sendObject('PATCH', id, { body, headers: { ...headers, ...(context && { 'Quorate-Context': context }) } });
-}
-
-const hasSource = ({ origin, backing }) => Boolean(origin || backing);
-
-/** Returns the timestamp of the newest of these siblings, as text that sorts by time. */
-export function newestStamp(siblings) {
-  return siblings.map(({ dot }) => dot.split('@')[1]).reduce((a, b) => (a > b ? a : b), '');
 }

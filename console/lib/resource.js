@@ -1,6 +1,6 @@
 // Hooks that track the state of asynchronous work.
 
-import { useEffect, useMemo, useState } from './ui.js';
+import { useEffect, useMemo, useRef, useState } from './ui.js';
 
 const RETRY_MS = 2000;
 
@@ -26,33 +26,38 @@ export function useResource(load, inputs, { intervalMs, refreshOn = [] } = {}) {
       }
       if (!isCurrent) return;
       setState((before) => ({ ...(before.identity === identity && before), ...result, identity }));
-      // Repeating a denied request would only fill the node's audit log.
-      if (result.error?.isDenied) return;
-      if (intervalMs) timer = setTimeout(poll, intervalMs);
+      // Repeating a denied request would only fill the node's audit log, so it waits for another token.
+      if (result.error?.isDenied) addEventListener('token', run, { once: true });
+      else if (intervalMs) timer = setTimeout(poll, intervalMs);
       else if (result.error?.isTransient) timer = setTimeout(poll, RETRY_MS);
     }
     run();
     return () => {
       isCurrent = false;
       clearTimeout(timer);
+      removeEventListener('token', run);
     };
   }, [identity, reloads, ...refreshOn]);
   return { ...(state.identity === identity && state), reload: () => setReloads((count) => count + 1) };
 }
 
-/** Runs one user action at a time. `run` resolves to whether the action succeeded. */
+/** Runs one user action at a time. `run` resolves to false if the action throws or does so itself. */
 export function useAction() {
   const [state, setState] = useState({});
+  const isRunning = useRef(false);
   async function run(action) {
-    if (state.isBusy) return false;
+    if (isRunning.current) return false;
+    isRunning.current = true;
     setState({ isBusy: true });
     try {
-      await action();
+      const result = await action();
       setState({});
-      return true;
+      return result !== false;
     } catch (error) {
       setState({ error });
       return false;
+    } finally {
+      isRunning.current = false;
     }
   }
   return { ...state, run };

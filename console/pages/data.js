@@ -1,7 +1,7 @@
 // Browses buckets and keys.
 
 import { get } from '../lib/api.js';
-import { USAGE_POLL_MS } from '../lib/cluster.js';
+import { POLL_MS, USAGE_POLL_MS } from '../lib/cluster.js';
 import { names } from '../lib/format.js';
 import { escapeBytes, getBucket, toBase64 } from '../lib/objects.js';
 import { useResource } from '../lib/resource.js';
@@ -17,7 +17,7 @@ import { AllStatistics, Statistics } from '../parts/statistics.js';
 
 const kind = ({ role, mode }) => (role === 'cache' ? 'cache' : mode);
 
-export function DataPage({ params, cluster }) {
+export function DataPage({ params, cluster, access: { can } }) {
   const [changes, setChanges] = useState(0);
   const polled = useResource(() => get('v1/buckets', { all: true, statistics: true, allow_gaps: true }), [], { intervalMs: USAGE_POLL_MS });
   const usage = polled.error ? null : polled.data;
@@ -26,7 +26,7 @@ export function DataPage({ params, cluster }) {
     <div class="browser">
       <${Buckets} selected=${params.bucket} changes=${changes} />
       ${params.bucket
-        ? html`<${Bucket} key=${params.bucket} ...${{ params, cluster, usage, changes, onChange }} />`
+        ? html`<${Bucket} key=${params.bucket} ...${{ params, cluster, can, usage, changes, onChange }} />`
         : html`<div class="rest">
             ${usage?.buckets.length
               ? html`<${AllStatistics} ...${usage} />`
@@ -58,25 +58,29 @@ function Buckets({ selected, changes }) {
   <//>`;
 }
 
-function Bucket({ params, cluster, usage, changes, onChange }) {
+function Bucket({ params, cluster, can, usage, changes, onChange }) {
   const { bucket, group, start, end, reverse, cursor, prefix: typed, ...selection } = params;
   const range = params.index ? queryOf(params) : { start, end, reverse };
   const { key } = selection;
-  const settings = useResource(() => getBucket(bucket), []);
+  const settings = useResource(() => getBucket(bucket), [], { intervalMs: POLL_MS });
+  const [canRead, canWrite] = [can('read', bucket), can('write', bucket)];
   const prefix = typed ?? (group && group + (settings.data?.group_by ?? ''));
   const key_b64 = key ? toBase64(key) : params.key_b64;
   const label = key ?? escapeBytes(key_b64 ?? '');
   const detail = (data) =>
     key_b64
-      ? html`<${Key} key=${key_b64} id=${{ bucket, key_b64 }} settings=${data} ...${{ label, cluster, onChange }} />`
+      ? html`<${Key} key=${key_b64} id=${{ bucket, key_b64 }} settings=${data} ...${{ label, canWrite, cluster, onChange }} />`
       : html`<div class="card"><${Empty} title="Choose a key">Then see its value, its siblings and each replica's copy.<//></div>`;
   return html`<${Card} title=${bucket} aside=${settings.data && summary(settings.data)}>
-      ${settings.data && html`<${Statistics} settings=${settings.data} ...${usage} /><${Settings} settings=${settings.data} />`}
-      <${Loaded} resource=${settings}>
-        ${(data) => html`<${KeyList} settings=${data} selected=${key_b64} ...${{ prefix, range, cursor, selection, changes }} />`}
-      <//>
+      ${settings.data
+        ? html`<${Statistics} settings=${settings.data} ...${usage} />
+            <${Settings} settings=${settings.data} canManage=${can('manage', bucket)} onReload=${settings.reload} />
+            ${canRead
+              ? html`<${KeyList} settings=${settings.data} selected=${key_b64} ...${{ prefix, range, cursor, selection, canWrite, changes }} />`
+              : html`<${Empty} title="Keys need the read right" />`}`
+        : html`<${Loaded} resource=${settings} />`}
     <//>
     <div class="stack detail">
-      ${settings.data && (params.add ? html`<${NewKey} settings=${settings.data} onChange=${onChange} />` : detail(settings.data))}
+      ${settings.data && canRead && (params.add && canWrite ? html`<${NewKey} settings=${settings.data} onChange=${onChange} />` : detail(settings.data))}
     </div>`;
 }

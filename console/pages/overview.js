@@ -7,7 +7,7 @@ import { html } from '../lib/ui.js';
 import { Archives } from '../parts/archives.js';
 import { Empty, Loaded } from '../parts/basics.js';
 import { Chart } from '../parts/chart.js';
-import { Nodes } from '../parts/nodes.js';
+import { Candidates, Nodes } from '../parts/nodes.js';
 import { Warnings } from '../parts/warnings.js';
 
 const pair = (reads, writes) => [
@@ -32,6 +32,7 @@ export function OverviewPage({ cluster, access }) {
     ${(status) => html`
       <${Summary} status=${status} members=${members} reports=${reports} />
       <${Warnings} status=${status} members=${members} hasRelay=${!access.relay_refusal} />
+      <${Candidates} />
       ${members.length > 0 &&
       html`<div class="charts">
         ${CHARTS.map((chart) => html`<${Chart} history=${history} ...${chart} />`)}

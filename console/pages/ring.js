@@ -25,7 +25,7 @@ export function RingPage(props) {
 
 function Ring({ ring, params, cluster, access }) {
   const { bucket = PLAYGROUND, key = '', node } = params;
-  const canLocate = key && !access.data_refusal;
+  const canLocate = key && !access.data_refusal && access.can('read', bucket);
   const states = cluster.members.map((member) => member.state).join();
   const locate = () => (canLocate ? getOwners(objectId(bucket, key)) : null);
   const place = useResource(locate, [bucket, key], { refreshOn: [ring, states] });
@@ -48,6 +48,7 @@ function Ring({ ring, params, cluster, access }) {
           <${TextField} label="Key" placeholder="Type any key" value=${key} onValue=${(text) => setParams({ key: text })} />
         </div>
         ${key && access.data_refusal && html`<${NoData} access=${access} />`}
+        ${key && !access.can('read', bucket) && html`<p class="muted">Finding a key needs the read right on bucket ${bucket}.</p>`}
         <${Failure} error=${place.error} />
         ${place.data && html`<${Placement} place=${place.data} object=${{ bucket, key }} cluster=${cluster} />`}
       <//>

@@ -16,8 +16,8 @@ export const Degraded = ({ cause }) => html`<${Pill} tone="warn">degraded: ${cau
 export const NodeName = ({ name, cluster }) =>
   html`<span class="node-name"><i class="swatch" style=${{ background: cluster.colorOf(name) }} />${name}</span>`;
 
-export const Card = ({ title, aside, children }) =>
-  html`<section class="card">
+export const Card = ({ title, aside, cardRef, children }) =>
+  html`<section class="card" ref=${cardRef}>
     <header><h2>${title}</h2>${aside && html`<div class="row muted">${aside}</div>`}</header>
     ${children}
   </section>`;
@@ -63,10 +63,11 @@ export const Checkbox = ({ label, checked, onValue }) =>
 /** A failed request, and whether it may have changed anything. */
 export function Failure({ error }) {
   if (!error) return null;
-  const { title = 'Error', outcome, replicas = [] } = error.problem ?? {};
+  const { title = 'Error', outcome, wasRefused, replicas = [] } = error.problem ?? {};
+  const doubt = wasRefused ? ' only if the browser sent this request twice, as it may when a connection breaks' : ': some replicas may have applied the write';
   return html`<${Notice} tone="bad" title=${title}>
     <p>${error.message}</p>
-    ${outcome === 'unknown' && html`<p>The outcome is unknown: some replicas may have applied the write.</p>`}
+    ${outcome === 'unknown' && html`<p>The outcome is unknown${doubt}.</p>`}
     ${replicas.length > 0 && html`<p>${replicas.map(({ node, state }) => `${node}: ${state}`).join(' · ')}</p>`}
   <//>`;
 }

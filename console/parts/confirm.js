@@ -21,6 +21,7 @@ export function Confirmation() {
   return html`<dialog ref=${dialog} aria-labelledby="question" onCancel=${() => answer(false)}>
     <h2 id="question">${question.title}</h2>
     <p>${question.text}</p>
+    ${question.warning && html`<p class="flag warn">${question.warning}</p>`}
     <div class="row end">
       <button onClick=${() => answer(false)}>Cancel</button>
       <button class="primary danger" onClick=${() => answer(true)}>${question.action}</button>

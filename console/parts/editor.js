@@ -1,11 +1,13 @@
-// Forms that change a key. The editor keeps the metadata and the expiry time of the siblings that it replaces.
+// Forms that change a key. The editor keeps the metadata of the siblings that it replaces.
 
 import { collectionProblem } from '../lib/collections.js';
 import { mayDiscard, useDraft } from '../lib/draft.js';
+import { liveOf, putOf } from '../lib/edits.js';
 import { compact, indent } from '../lib/json.js';
-import { PATCH_EXAMPLES } from '../lib/objects.js';
+import { PATCH_EXAMPLES, randomKey } from '../lib/objects.js';
 import { html, submitting, useEffect, useMemo, useRef, useState } from '../lib/ui.js';
 import { Checkbox, Field, Notice, TextField } from './basics.js';
+import { confirm } from './confirm.js';
 
 const PATCH_HELP = {
   counter: 'Give the amount to add, which may be negative.',
@@ -13,20 +15,8 @@ const PATCH_HELP = {
   map: 'Name the fields to change, such as "set": {"city": "Oslo"}, "increment": {"visits": 1} or "remove": ["city"].',
 };
 
-/** Returns a batch operation that stores a sibling again, unchanged. */
-export function putOf({ value_b64, content_type, meta, expires_at }) {
-  const lifetime = expires_at ? { expires_at } : { ttl: 'never' };
-  return { op: 'put', value_b64, content_type: content_type ?? undefined, meta, ...lifetime };
-}
-
-/** Returns the newest value with the latest expiry and all the metadata of the siblings, or `undefined` if none is live. */
-function mergeBase(siblings) {
-  const live = siblings.filter((sibling) => !sibling.deleted);
-  if (live.length === 0) return undefined;
-  const expiries = live.map((sibling) => sibling.expires_at);
-  const expires_at = expiries.every(Boolean) ? expiries.sort((a, b) => new Date(b) - new Date(a))[0] : undefined;
-  return { ...live[0], expires_at, meta: Object.assign({}, ...live.map((sibling) => sibling.meta).reverse()) };
-}
+/** Returns the newest of these values with the metadata of all, or `undefined` if there is none. */
+const mergeBase = (live) => live[0] && { ...live[0], meta: Object.assign({}, ...live.map((sibling) => sibling.meta).reverse()) };
 
 /** Returns the editor's text for a value. JSON is indented only if removing the indentation restores every byte. */
 function toDraft(value) {
@@ -37,22 +27,28 @@ function toDraft(value) {
 
 const fromDraft = ({ text, isIndented, isCrLf }) => (isIndented ? compact(text) : isCrLf ? text.replaceAll('\n', '\r\n') : text);
 
-function TextArea({ label, value, onValue, rows }) {
+/** A new value replaces nothing, so only a warning is worth a question. */
+export const mayCreate = (warning) => !warning || confirm({ title: 'Save this value?', text: warning, action: 'Save' });
+
+function TextArea({ label, onValue, ...rest }) {
   const area = useRef();
   useEffect(() => area.current.closest('.card').querySelector('.field > :is(input, textarea)').focus(), []);
   return html`<${Field} label=${label}>
-    <textarea ref=${area} rows=${rows} spellcheck=${false} value=${value} onInput=${(event) => onValue(event.target.value)} />
+    <textarea ref=${area} spellcheck=${false} onInput=${(event) => onValue(event.target.value)} ...${rest} />
   <//>`;
 }
 
-const Buttons = ({ action, onCancel }) =>
+const Buttons = ({ action, isBusy, onCancel }) =>
   html`<div class="row">
-    <button class="primary">${action}</button>
-    <button type="button" onClick=${async () => (await mayDiscard()) && onCancel()}>Cancel</button>
+    <button class="primary" aria-disabled=${isBusy}>${isBusy ? 'Saving…' : action}</button>
+    <button type="button" disabled=${isBusy} onClick=${async () => (await mayDiscard()) && onCancel()}>Cancel</button>
   </div>`;
 
-export function ValueEditor({ object, name = '', onSave, onCancel }) {
-  const base = mergeBase(object.siblings);
+export function ValueEditor({ object, name = '', isBusy, onSave, onCancel }) {
+  const live = liveOf(object);
+  // A value that expires while it is being edited remains the draft's base.
+  const last = useRef();
+  const base = (last.current = mergeBase(live) ?? last.current);
   const [firstEtag] = useState(object.etag);
   // An untouched field follows the latest read.
   const [typed, setTyped] = useState();
@@ -73,13 +69,13 @@ export function ValueEditor({ object, name = '', onSave, onCancel }) {
       ...(base ? putOf(base) : { op: 'put' }),
       // An untouched value keeps its exact bytes.
       ...((!base || isEdited) && { value, value_b64: undefined }),
-      ...(ttl.trim() && { ttl: ttl.trim(), expires_at: undefined }),
+      ...(ttl.trim() && { ttl: ttl.trim() }),
       content_type: type.trim() || undefined,
     });
   return html`<form class="stack" onSubmit=${submitting(save)}>
     ${isEdited && object.etag !== firstEtag &&
     html`<${Notice} tone="warn" title="The key has changed">Your text replaces the new value above.<//>`}
-    <${TextArea} label="Value" rows="9" value=${draft.text} onValue=${(text) => setTyped({ ...draft, text })} />
+    <${TextArea} label="Value" rows="9" readonly=${isBusy} value=${draft.text} onValue=${(text) => setTyped({ ...draft, text })} />
     ${(stored.isIndented || draft.isIndented) &&
     html`<${Checkbox} label="Indent while editing; save on one line" checked=${draft.isIndented} onValue=${setIndented} />`}
     ${base && base.value === undefined && html`<p class="muted">The value is binary. Text typed here replaces it.</p>`}
@@ -87,21 +83,21 @@ export function ValueEditor({ object, name = '', onSave, onCancel }) {
     ${object.siblings.length > 1 && html`<p class="muted">The result keeps the siblings' metadata and their longest TTL.</p>`}
     ${problem && html`<${Notice} tone="warn" title="This value cannot be saved">${problem}<//>`}
     <div class="fields">
-      <${TextField} label="Content type" value=${type} onValue=${setType} />
-      <${TextField} label="TTL, such as 90s or never" placeholder=${base ? 'unchanged' : "the bucket's default"} value=${ttl} onValue=${setTtl} />
+      <${TextField} label="Content type" readonly=${isBusy} value=${type} onValue=${setType} />
+      <${TextField} label="TTL, such as 90s or never" readonly=${isBusy} placeholder=${live.length ? 'unchanged' : "the bucket's default"} value=${ttl} onValue=${setTtl} />
     </div>
-    <${Buttons} action="Save" onCancel=${onCancel} />
+    <${Buttons} action="Save" isBusy=${isBusy} onCancel=${onCancel} />
   </form>`;
 }
 
-export function PatchEditor({ mode, name = '', onSave, onCancel }) {
+export function PatchEditor({ mode, name = '', isBusy, onSave, onCancel }) {
   const [body, setBody] = useState(PATCH_EXAMPLES[mode]);
   useDraft(body !== PATCH_EXAMPLES[mode] || name !== '');
   // Applying the same change again after an unknown outcome must not count it twice.
-  const idempotencyKey = useMemo(() => crypto.getRandomValues(new Uint32Array(4)).join('-'), [body, name]);
+  const idempotencyKey = useMemo(() => randomKey(), [body, name]);
   return html`<form class="stack" onSubmit=${submitting(() => onSave(body, idempotencyKey))}>
     <p class="muted">A ${mode} is not overwritten. ${PATCH_HELP[mode]}</p>
-    <${TextArea} label="Change, as JSON" rows="3" value=${body} onValue=${setBody} />
-    <${Buttons} action="Apply" onCancel=${onCancel} />
+    <${TextArea} label="Change, as JSON" rows="3" readonly=${isBusy} value=${body} onValue=${setBody} />
+    <${Buttons} action="Apply" isBusy=${isBusy} onCancel=${onCancel} />
   </form>`;
 }

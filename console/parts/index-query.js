@@ -4,7 +4,7 @@ import { names } from '../lib/format.js';
 import { EQUALS, getIndexes, leadingOperands } from '../lib/indexes.js';
 import { useResource } from '../lib/resource.js';
 import { setParams } from '../lib/route.js';
-import { html, submitting, useEffect, useState } from '../lib/ui.js';
+import { html, submitting, useTyped } from '../lib/ui.js';
 import { Checkbox, Failure, Pill, SelectField, TextField } from './basics.js';
 
 const POLL_MS = 3000;
@@ -40,15 +40,15 @@ function Progress({ ready, scope, members }) {
 
 /** Offers equality up to the first field without an operand, and bounds on that field. */
 function Conditions({ fields, range }) {
-  const [typed, setTyped] = useState(operandsOf(range));
-  useEffect(() => setTyped(operandsOf(range)), Object.values(operandsOf(range)));
+  const [json, setJson] = useTyped(JSON.stringify(operandsOf(range)));
+  const typed = JSON.parse(json);
   const fixed = leadingOperands(typed).length;
   const bounded = fields[fixed];
   const equals = fields.slice(0, fixed + 1).map((field, at) => [EQUALS[at], `${field} equals`]);
   const bounds = bounded ? Object.entries({ from: `${bounded} from`, below: `${bounded} below` }) : [];
   const shown = Object.fromEntries([...equals, ...bounds].map(([name]) => [name, typed[name]]));
   const input = ([name, label]) =>
-    html`<${TextField} label=${label} value=${typed[name]} onValue=${(text) => setTyped((before) => ({ ...before, [name]: text }))} />`;
+    html`<${TextField} label=${label} value=${typed[name]} onValue=${(text) => setJson(JSON.stringify({ ...typed, [name]: text }))} />`;
   return html`<form class="stack tight" onSubmit=${submitting(() => setParams({ ...operandsOf(shown), cursor: '' }))}>
     ${equals.map(input)} ${bounded && html`<div class="fields">${bounds.map(input)}</div>`}
     <p class="muted"><code>42</code> is a number; <code>open</code> and <code>"42"</code> are strings.</p>

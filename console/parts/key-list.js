@@ -5,7 +5,7 @@ import { queryIndex } from '../lib/indexes.js';
 import { escapeBytes, listKeys } from '../lib/objects.js';
 import { useResource } from '../lib/resource.js';
 import { link, setParams } from '../lib/route.js';
-import { html, submitting, useEffect, useState } from '../lib/ui.js';
+import { html, submitting, useEffect, useTyped } from '../lib/ui.js';
 import { Empty, Loaded, Pill, TextField } from './basics.js';
 import { Direction, IndexQuery } from './index-query.js';
 
@@ -13,13 +13,12 @@ const PAGE_KEYS = 50;
 const TYPING_PAUSE_MS = 200;
 
 /** The list is loaded again whenever `changes` rises. */
-export function KeyList({ settings, prefix = '', range, cursor, selected, selection, changes }) {
+export function KeyList({ settings, prefix = '', range, cursor, selected, selection, canWrite, changes }) {
   const { bucket, role, backing } = settings;
   const query = { prefix, ...range, cursor, limit: PAGE_KEYS };
   const load = () => (range.index ? queryIndex(bucket, query) : listKeys(bucket, role, query));
   const page = useResource(load, [bucket, JSON.stringify(query)], { refreshOn: [changes] });
-  const [typed, setTyped] = useState(prefix);
-  useEffect(() => setTyped(prefix), [prefix]);
+  const [typed, setTyped] = useTyped(prefix);
   useEffect(() => {
     const timer = setTimeout(() => typed !== prefix && setParams({ prefix: typed, group: '', cursor: '' }), TYPING_PAUSE_MS);
     return () => clearTimeout(timer);
@@ -50,7 +49,7 @@ export function KeyList({ settings, prefix = '', range, cursor, selected, select
     </form>
     <${IndexQuery} settings=${settings} range=${range} />
     ${!range.index && html`<${RangeForm} range=${range} />`}
-    ${!backing && html`<a href=${here({ cursor, add: 1 })}>Add a key</a>`}
+    ${!backing && canWrite && html`<a href=${here({ cursor, add: 1 })}>Add a key</a>`}
     ${role === 'cache' &&
     html`<p class="muted">
       These keys are cached in this region. ${backing && html`<a href=${link('data', { bucket: backing })}>Browse all of ${backing}</a>`}
@@ -60,10 +59,8 @@ export function KeyList({ settings, prefix = '', range, cursor, selected, select
 
 /** The bounds apply when the form is submitted, because half-typed ones are often in the wrong order. */
 function RangeForm({ range }) {
-  const [start, setStart] = useState(range.start ?? '');
-  const [end, setEnd] = useState(range.end ?? '');
-  useEffect(() => setStart(range.start ?? ''), [range.start]);
-  useEffect(() => setEnd(range.end ?? ''), [range.end]);
+  const [start, setStart] = useTyped(range.start ?? '');
+  const [end, setEnd] = useTyped(range.end ?? '');
   return html`<details open=${Boolean(range.start || range.end || range.reverse)}>
     <summary>Range</summary>
     <form class="fields" onSubmit=${submitting(() => setParams({ start, end, cursor: '' }))}>

@@ -1,18 +1,20 @@
 // One key: its siblings, the actions on it, and each replica's copy.
 
 import { POLL_MS } from '../lib/cluster.js';
-import { count } from '../lib/format.js';
-import { PATCH_EXAMPLES, getReplicas, patch, replace, sendObject } from '../lib/objects.js';
+import { deletion, editing, isAtomic, keeping, liveOf, useEdits } from '../lib/edits.js';
+import { count, dateTime, quote } from '../lib/format.js';
+import { indexWarning } from '../lib/indexes.js';
+import { PATCH_EXAMPLES, getReplicas, patch, sendObject } from '../lib/objects.js';
 import { useAction, useResource } from '../lib/resource.js';
 import { link } from '../lib/route.js';
-import { html, useState } from '../lib/ui.js';
+import { html, useEffect, useRef, useState } from '../lib/ui.js';
 import { Card, Empty, Failure, Loaded, Notice } from './basics.js';
 import { confirm } from './confirm.js';
-import { PatchEditor, ValueEditor, putOf } from './editor.js';
+import { PatchEditor, ValueEditor, mayCreate } from './editor.js';
 import { Replicas } from './replicas.js';
 import { FormattedValue, ValueFacts } from './value.js';
 
-export function Key({ id, label, settings, cluster, onChange }) {
+export function Key({ id, label, settings, canWrite, cluster, onChange }) {
   const hasReplicas = settings.role !== 'cache';
   // The key is read once, so a write replaces only what the user has seen. Read repair would hide stale replicas.
   const read = useResource(() => sendObject('GET', id, { query: { repair: 'off' } }), []);
@@ -22,10 +24,13 @@ export function Key({ id, label, settings, cluster, onChange }) {
     reload();
     onChange();
   };
+  // In a narrow or scrolled window, the value is not beside the key that was clicked.
+  const card = useRef();
+  useEffect(() => void card.current.scrollIntoView({ block: 'nearest' }), [Boolean(read.data)]);
   return html`
-    <${Card} title=${html`<code class="key">${label}</code>`} aside=${html`<button class="small" onClick=${reload}>Read again</button>`}>
+    <${Card} cardRef=${card} title=${html`<code class="key">${label}</code>`} aside=${html`<button class="small" onClick=${reload}>Read again</button>`}>
       ${read.data
-        ? html`<${Failure} error=${read.error} /><${Versions} ...${{ id, label, settings }} object=${read.data} onChange=${changed} />`
+        ? html`<${Failure} error=${read.error} /><${Versions} ...${{ id, label, settings, canWrite }} object=${read.data} onChange=${changed} />`
         : html`<${Loaded} resource=${read} />`}
     <//>
     ${hasReplicas &&
@@ -41,51 +46,73 @@ export function Key({ id, label, settings, cluster, onChange }) {
 const Backed = ({ id, backing }) =>
   html`<p class="muted">This is a cached copy. <a href=${link('data', { ...id, bucket: backing })}>Change it in ${backing}</a></p>`;
 
-function Versions({ id, label, settings, object, onChange }) {
-  const [editing, setEditing] = useState(false);
+/** Says what a change does to a write that the user has not seen. */
+function concurrencyRule(settings) {
+  if (isAtomic(settings)) return 'If another client has changed the value since you read it, this fails and changes nothing.';
+  if (settings.mode === 'lww' || settings.role === 'cache') return 'It also removes any value that another client has written since you read the key.';
+  return 'Whatever another client has written since you read the key stays.';
+}
+
+function Versions({ id, label, settings, canWrite, object, onChange }) {
+  const [isEditing, setEditing] = useState(false);
   const action = useAction();
+  const edit = useEdits(settings, object.etag);
   const { siblings } = object;
   const isPatched = settings.mode in PATCH_EXAMPLES;
+  const isOffered = canWrite && !settings.backing && !isEditing;
 
-  async function change(question, send) {
-    if ((question && !(await confirm(question))) || !(await action.run(send))) return;
+  async function change(ask, send) {
+    if (!(await action.run(async () => (await ask()) && send()))) return;
     setEditing(false);
     onChange();
   }
-  const write = (verb, operation) => {
-    const versions = siblings.length === 1 ? 'the value' : `the ${siblings.length} siblings`;
-    const text = `This removes ${versions} that you read from ${label} in bucket ${id.bucket}. It cannot be undone.`;
-    const question = siblings.length > 0 && { title: `${verb} this key?`, text, action: verb };
-    return change(question, () => replace(id, settings, object, operation));
+  const ask = (verb, effect, warning) => {
+    const text = `This ${effect} in key ${label} of bucket ${id.bucket}, and cannot be undone. ${concurrencyRule(settings)}`;
+    return confirm({ title: `${verb} this key?`, text, warning, action: verb });
+  };
+  const all = siblings.length === 1 ? 'the value' : `the ${siblings.length} siblings`;
+  const remove = () => change(() => ask('Delete', `removes ${all}`), () => edit(id, object, deletion));
+  const save = (put) =>
+    change(
+      async () => {
+        const warning = await indexWarning(settings, put.value, liveOf(object));
+        if (siblings.length === 0) return mayCreate(warning);
+        return ask(siblings.length > 1 ? 'Resolve' : 'Overwrite', `replaces ${all}`, warning);
+      },
+      () => edit(id, object, editing(put, object, settings)),
+    );
+  const keep = (sibling) => {
+    const effect = `keeps ${quote(sibling)}, written ${dateTime(sibling.written_at)}, and removes ${count(siblings.length - 1, 'other sibling')}`;
+    const warning = sibling.expires_at && `That sibling expires on ${dateTime(sibling.expires_at)}. The key then has no value.`;
+    return change(() => ask('Resolve', effect, warning), () => edit(id, object, sibling.deleted ? deletion : keeping(sibling)));
   };
   const apply = (body, idempotencyKey) => {
     const question = { title: 'Apply this change?', text: `${body} is applied to ${label}.`, action: 'Apply' };
-    return change(question, () => patch(id, object, body, idempotencyKey));
+    return change(() => confirm(question), () => patch(id, object, body, idempotencyKey));
   };
-  const save = (operation) => write(siblings.length > 1 ? 'Resolve' : 'Overwrite', operation);
-  const keep = (sibling) => write('Resolve', sibling.deleted ? { op: 'delete' } : putOf(sibling));
 
+  const button = (text, style, run) => html`<button class=${style} aria-disabled=${action.isBusy} onClick=${() => action.isBusy || run()}>${text}</button>`;
   const version = (sibling) =>
     html`<li class="stack">
       <${FormattedValue} sibling=${sibling} /><${ValueFacts} sibling=${sibling} />
-      ${siblings.length > 1 && !editing && html`<div><button onClick=${() => keep(sibling)}>Keep this one</button></div>`}
+      ${siblings.length > 1 && isOffered && html`<div>${button('Keep this one', '', () => keep(sibling))}</div>`}
     </li>`;
-  const cancel = () => setEditing(false);
+  const form = { isBusy: action.isBusy, onCancel: () => setEditing(false) };
   return html`
-    ${siblings.length === 0 && !editing && html`<${Empty} title="This key has no value">It was never written, was deleted or has expired.<//>`}
+    ${siblings.length === 0 && !isEditing && html`<${Empty} title="This key has no value">It was never written, was deleted or has expired.<//>`}
     ${siblings.length > 1 &&
     html`<${Notice} tone="warn" title=${count(siblings.length, 'sibling')}>
-      These writes were concurrent, so none replaced another. Keep one, or merge them into a new value.
+      These writes were concurrent, so none replaced another. ${canWrite && 'Keep one, or merge them into a new value.'}
     <//>`}
     ${siblings.length > 0 && html`<ul class="siblings" aria-label="Siblings">${siblings.map(version)}</ul>`}
     <${Failure} error=${action.error} />
-    ${editing && isPatched && html`<${PatchEditor} mode=${settings.mode} onSave=${apply} onCancel=${cancel} />`}
-    ${editing && !isPatched && html`<${ValueEditor} object=${object} onSave=${save} onCancel=${cancel} />`}
-    ${settings.backing && html`<${Backed} id=${id} backing=${settings.backing} />`}
-    ${!editing && !settings.backing &&
+    ${isEditing && isPatched && html`<${PatchEditor} mode=${settings.mode} onSave=${apply} ...${form} />`}
+    ${isEditing && !isPatched && html`<${ValueEditor} object=${object} onSave=${save} ...${form} />`}
+    ${settings.backing ? html`<${Backed} id=${id} backing=${settings.backing} />` : !canWrite && html`<p class="muted">This token may only read this bucket.</p>`}
+    ${isOffered &&
     html`<div class="row actions">
-      <button class="primary" onClick=${() => setEditing(true)}>${['Create', 'Edit'][siblings.length] ?? 'Merge'}</button>
-      ${siblings.length > 0 && html`<button class="danger" onClick=${() => write('Delete', { op: 'delete' })}>Delete</button>`}
+      ${button(['Create', 'Edit'][siblings.length] ?? 'Merge', 'primary', () => setEditing(true))}
+      ${siblings.length > 0 && button('Delete', 'danger', remove)}
     </div>`}
   `;
 }

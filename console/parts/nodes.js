@@ -1,6 +1,9 @@
-// The members by region and zone, with their health, disk use and version.
+// The members by region and zone, with their health, disk use and version, and the nodes that wait to join.
 
+import { get } from '../lib/api.js';
+import { POLL_MS } from '../lib/cluster.js';
 import { byName, bytes, count, duration, percent } from '../lib/format.js';
+import { useResource } from '../lib/resource.js';
 import { link } from '../lib/route.js';
 import { html } from '../lib/ui.js';
 import { Card, Degraded, NodeName, State } from './basics.js';
@@ -23,6 +26,19 @@ export function Nodes({ cluster }) {
       <div class="zones">${groupBy(members, 'zone').map(zone)}</div>
     <//>`;
   });
+}
+
+export function Candidates() {
+  const { candidates = [] } = useResource(() => get('admin/layout'), [], { intervalMs: POLL_MS }).data ?? {};
+  if (!candidates.length) return null;
+  const item = ({ name, region, zone, peer_address }) =>
+    html`<li>
+      <div><b>${name} waits to join</b><p class="muted">${region} / ${zone} · ${peer_address}</p></div>
+      <div class="remedy"><span class="muted">Run</span><code>quorate layout plan --add ${name}</code></div>
+    </li>`;
+  return html`<${Card} title="New nodes" aside="They join by themselves only with auto_join">
+    <ul class="warnings" tabindex="0" aria-label="New nodes">${candidates.map(item)}</ul>
+  <//>`;
 }
 
 function Node({ member, cluster }) {

@@ -1,8 +1,8 @@
 // Each owner's copy of a key, side by side.
 
 import { count, time } from '../lib/format.js';
-import { newestStamp } from '../lib/objects.js';
 import { html } from '../lib/ui.js';
+import { hasWrite, isKnown, writesOf } from '../lib/versions.js';
 import { NodeName, Pill } from './basics.js';
 import { Countdown, Value } from './value.js';
 
@@ -13,21 +13,15 @@ const WITHOUT_VALUE = {
   failed: 'Could not read its copy',
 };
 
-const isKnown = ({ state }) => state !== 'unreachable' && state !== 'failed';
-const contents = ({ siblings }) => siblings.map(({ dot, value_b64 }) => `${dot} ${value_b64}`).join();
-
 /** Returns a tone and a label that compare one copy with the others. */
 function verdict(copy, copies) {
   if (!isKnown(copy)) return ['bad', copy.state];
   const known = copies.filter(isKnown);
   if (known.every(({ digest }) => digest === copy.digest)) return known.length > 1 ? ['good', 'in sync'] : ['', 'up'];
-  // The response has no timestamp for a delete, so it cannot be ordered against a value.
-  if (known.some(({ state }) => state === 'deleted')) return ['warn', 'differs'];
-  const latest = newestStamp(known.flatMap(({ siblings }) => siblings));
-  if (newestStamp(copy.siblings) !== latest) return ['warn', 'stale'];
-  // A copy with the latest write can still lack an older, concurrent one.
-  const rivals = known.filter(({ siblings }) => newestStamp(siblings) === latest);
-  return rivals.every((rival) => contents(rival) === contents(copy)) ? ['good', 'latest write'] : ['warn', 'differs'];
+  // A copy is not called stale, because the write that it lacks may never have been acknowledged.
+  const lacksWrite = (own) => known.some((other) => writesOf(other).some(({ dot }) => hasWrite(other, dot) && !hasWrite(own, dot)));
+  if (lacksWrite(copy)) return ['warn', 'lacks a write'];
+  return known.some(lacksWrite) ? ['good', 'has all writes'] : ['warn', 'differs'];
 }
 
 /** `footer` may render more for each copy. */

@@ -1,8 +1,9 @@
 // A bucket's effective settings, by the names that `quorate bucket set` takes.
 
 import { bytes, number } from '../lib/format.js';
-import { html } from '../lib/ui.js';
+import { html, useState } from '../lib/ui.js';
 import { Facts } from './basics.js';
+import { SettingsForm } from './settings-form.js';
 
 const NOT_SETTINGS = ['bucket', 'configured', 'defaults', 'etag', 'generation', 'layout', 'placement', 'waits_for'];
 
@@ -26,11 +27,19 @@ export function summary({ r, w, ttl, group_by, placement, max_rate, max_bytes, p
     .join(' · ');
 }
 
-export function Settings({ settings }) {
+export function Settings({ settings, canManage, onReload }) {
+  const [isEditing, setEditing] = useState(false);
   // A node omits these unless they are set.
   const { changes = false, max_rate, max_bytes, protected: isProtected = false } = settings;
   const facts = Object.entries({ ...settings, changes, max_rate, max_bytes, protected: isProtected })
     .filter(([name]) => !NOT_SETTINGS.includes(name))
     .map(([name, value]) => [name, show(value) + (settings.defaults.includes(name) ? ' (default)' : '')]);
-  return html`<details><summary>Settings</summary><${Facts} facts=${facts} /></details>`;
+  return html`<details>
+    <summary>Settings</summary>
+    <div class="stack settings">
+      ${isEditing
+        ? html`<${SettingsForm} settings=${settings} onReload=${onReload} onClose=${() => setEditing(false)} />`
+        : html`<${Facts} facts=${facts} />${canManage && html`<div><button onClick=${() => setEditing(true)}>Change settings</button></div>`}`}
+    </div>
+  </details>`;
 }

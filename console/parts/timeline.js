@@ -18,12 +18,12 @@ const RESULTS = {
 };
 
 function describe({ sent_us, answered_us, result }) {
-  if (sent_us === null) return result ? RESULTS[result] : 'was not asked';
+  if (sent_us === null) return result ? (RESULTS[result] ?? result) : 'was not asked';
   if (answered_us === null) return 'had not answered yet';
   return `${RESULTS[result] ?? result} after ${latency((answered_us - sent_us) / 1e6)}`;
 }
 
-export function Timeline({ explain, cluster }) {
+export function Timeline({ explain, hasFailed, cluster }) {
   const { replicas, decided_us, repaired, hinted } = explain;
   const end = 1.1 * Math.max(1, decided_us, ...replicas.flatMap((replica) => [replica.sent_us, replica.answered_us]));
   const at = (micros) => `${(100 * micros) / end}%`;
@@ -48,5 +48,5 @@ export function Timeline({ explain, cluster }) {
     </li>`;
   };
   return html`<ul class="timeline" aria-label="Timeline">${replicas.map(row)}</ul>
-    ${decided_us !== null && html`<p class="muted">The vertical line marks the quorum, after ${latency(decided_us / 1e6)}.</p>`}`;
+    ${decided_us !== null && html`<p class="muted">The vertical line marks the ${hasFailed ? 'failure' : 'quorum'}, after ${latency(decided_us / 1e6)}.</p>`}`;
 }

@@ -45,8 +45,8 @@ function collect(status, members) {
 }
 
 export function Warnings({ status, members, hasRelay }) {
-  const isInjected = useFaultCauses(status.node, members, hasRelay);
   const warnings = collect(status, members);
+  const isInjected = useFaultCauses(status.node, members, warnings, hasRelay);
   if (!warnings.length || !isInjected) return null;
   // The node's own advice follows a semicolon, and assumes a real failure.
   const advise = (warning) =>

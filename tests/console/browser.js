@@ -24,7 +24,7 @@ export function browserTests() {
   after(() => browser.close());
   return (name, body, { failures, ports = 1 } = {}) =>
     it(name, async (test) => {
-      const page = await browser.newPage();
+      const page = await browser.newPage({ ignoreHTTPSErrors: true });
       page.setDefaultTimeout(PATIENCE_MS);
       if (DIRECTORY) await page.route(/\/console\/.*\.(js|css)$/, serveFromDirectory);
       const [errors, origins] = [[], new Set()];

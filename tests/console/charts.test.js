@@ -29,5 +29,6 @@ describe('the chart of stale reads', () => {
       await full.send('GET', '/v1/kv/charts/k?r=1');
       return (await page.locator('.plot .note').count()) === 0;
     });
+    await page.locator('figure', { hasText: 'Stale reads' }).getByText('0%', { exact: true }).waitFor();
   });
 });

@@ -1,4 +1,4 @@
-// Every kind of read and write reaches the overview's request rates.
+// Every kind of read and write counts once in the overview's request rates.
 
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
@@ -17,7 +17,7 @@ describe('the request rates', () => {
   async function assertCounted(field, send) {
     const earlier = await reports();
     await send();
-    assert.ok(ratesBetween(earlier, await reports(), 1)[field] > 0, `no ${field} were counted`);
+    assert.equal(ratesBetween(earlier, await reports(), 1)[field], 1, field);
   }
   const http = (status, ...request) => async () => assert.equal((await cluster.send(...request)).status, status);
 

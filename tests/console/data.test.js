@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { after, before, describe } from 'node:test';
 import { browserTests, click, confirm, fill, goTo, labelled, open, see } from './browser.js';
-import { Cluster } from './nodes.js';
+import { Cluster, eventually } from './nodes.js';
 
 describe('the data page', () => {
   const cluster = new Cluster();
@@ -233,6 +233,37 @@ describe('the data page', () => {
     await confirm(page, 'Discard');
     await see(page, 'Choose a key');
     assert.equal(await stored('taken/k'), 'old');
+  });
+
+  test('a prefix is what was typed, at any speed', async (page) => {
+    await cluster.put('typed', 'order/04242', 'v');
+    await visit(page, { bucket: 'typed' });
+    await labelled(page, 'Key or prefix').focus();
+    // The worst moment for each key is just after the previous one has reached the address.
+    await page.evaluate(async () => {
+      const input = document.activeElement;
+      for (const key of 'order/04242') {
+        input.value += key;
+        input.dispatchEvent(new Event('input'));
+        await new Promise((resolve) => addEventListener('hashchange', () => setTimeout(resolve), { once: true }));
+      }
+    });
+    assert.equal(await labelled(page, 'Key or prefix').inputValue(), 'order/04242');
+    await see(labelled(page, 'Keys'), 'order/04242');
+  });
+
+  test("a clicked key's value is on the screen", async (page) => {
+    await Promise.all(Array.from({ length: 30 }, (_, n) => cluster.put('seen', `k${10 + n}`, `value ${10 + n}`)));
+    for (const [width, number] of [[1280, 39], [1000, 38], [380, 37]]) {
+      await page.setViewportSize({ width, height: 600 });
+      await visit(page, { bucket: 'seen' });
+      await page.getByRole('link', { name: `k${number}` }).click();
+      const value = labelled(page, 'Siblings').getByText(`value ${number}`);
+      await eventually(`the value is visible at width ${width}`, async () => {
+        const { y, height } = await value.boundingBox();
+        return y >= 0 && y + height <= 600;
+      });
+    }
   });
 
   test('a cache lists its keys by prefix and by page', async (page) => {

@@ -14,36 +14,35 @@ describe('injected faults', () => {
   test('the lesson survives other pages and a reload, and notices that its node was healed', async (page) => {
     await open(page, cluster.admin(), 'quorum', { key: 'pear' });
     for (const step of ['Write “apple” with W = all', 'Cut off n3']) await click(page, step);
-    await see(page, '2 of 5 done');
+    await see(page, '2 of 6 done');
     await goTo(page, 'Overview');
     await see(page, 'Nodes up');
     await goTo(page, 'Try a quorum');
     await see(page.locator('summary'), 'apple');
     await click(page, 'Write “banana” with W = quorum');
-    await see(page, '3 of 5 done');
+    await see(page, '3 of 6 done');
     await goTo(page, 'Overview');
     await page.reload();
     await goTo(page, 'Try a quorum');
-    await Promise.all([see(page, '3 of 5 done'), see(page, 'playground/pear'), see(labelled(page, 'Replica n3'), 'Cut off')]);
+    await Promise.all([see(page, '3 of 6 done'), see(page, 'playground/pear'), see(labelled(page, 'Replica n3'), 'Cut off')]);
 
     await click(page, 'Heal n3');
     await see(page, 'n3 is no longer cut off');
     await click(page, 'Start again');
-    await see(page, '0 of 5 done');
-    assert.equal(await page.getByText('First heal').count(), 0);
+    await see(page, '0 of 6 done');
+    await click(page, 'Slow disk n2');
+    await see(page, 'First heal n2.');
+    await click(page, 'Heal n2');
+    await page.getByText('First heal').waitFor({ state: 'detached' });
   });
 
-  const inject = async (number, kind) => {
-    const options = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ kind }) };
-    assert.ok((await fetch(`${cluster.admin(number)}/admin/faults`, options)).ok);
-  };
   const warning = (page, text) => page.locator('.warnings li', { hasText: text });
 
   for (const [number, kind, what] of [[3, 'cut', 'another node'], [3, 'pause', 'another node'], [1, 'cut', 'its own node']]) {
     test(`after a ${kind} of ${what}, the overview advises only to heal`, async (page, context) => {
       await Promise.all([1, 2, 3].map((each) => cluster.waitUntilReady(each)));
-      context.after(() => inject(number, 'heal'));
-      await inject(number, kind);
+      context.after(() => cluster.inject(number, 'heal'));
+      await cluster.inject(number, kind);
       await open(page, cluster.admin(), 'overview');
       await see(warning(page, /n3 at \S+ is down/), 'quorate fault heal');
       if (number === 1) await see(warning(page, 'the layout cannot change'), 'An injected fault causes this');
@@ -55,7 +54,7 @@ describe('injected faults', () => {
     'a stopped node must still be started while another is cut off',
     async (page) => {
       await cluster.kill(3);
-      await inject(2, 'cut');
+      await cluster.inject(2, 'cut');
       await open(page, cluster.admin(), 'overview');
       await see(warning(page, /n2 at \S+ is down/), 'quorate fault heal');
       await see(warning(page, /n3 at \S+ is down/), 'Start the node');

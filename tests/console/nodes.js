@@ -3,13 +3,16 @@
 import { execFile, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { get } from 'node:https';
 import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { text } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 
 export const PATIENCE_MS = 60_000;
+export const ENVELOPE = { Accept: 'application/vnd.quorate.object+json' };
 const BINARY = process.env.QUORATE_BINARY;
 /** With a long timeout, requests succeed on a loaded machine. */
 const SETTINGS = ['node.timeout=20s', 'node.disk_reserve=64MiB', 'node.log.filter=error'];
@@ -39,10 +42,26 @@ export class Cluster {
   #processes = new Map();
   /** The offset of each listener within a node's ten ports. */
   offsets = { client: 0, admin: 1, peer: 2 };
+  /** The CA's certificate, if the nodes use TLS. */
+  ca;
+  flagsOf = () => [];
 
-  async start(size, ...flags) {
+  async #prepare(size, flags) {
     Object.assign(this, { size, flags, base: await reservePorts() });
     process.once('exit', () => this.#processes.forEach((child) => child.kill('SIGKILL')));
+  }
+
+  /** Runs three nodes in one `quorate dev` process. */
+  async startDev(...flags) {
+    await this.#prepare(3, flags);
+    const args = ['dev', `--base-port=${this.base}`, `--data-dir=${this.directory}`, ...SETTINGS.map((setting) => `--set=${setting}`), ...flags];
+    const child = spawn(BINARY, args, { stdio: ['ignore', 'ignore', 'inherit'] });
+    [1, 2, 3].forEach((number) => this.#processes.set(number, child));
+    await Promise.all([1, 2, 3].map((number) => this.waitUntilReady(number)));
+  }
+
+  async start(size, ...flags) {
+    await this.#prepare(size, flags);
     const numbers = Array.from({ length: size }, (_, index) => index + 1);
     numbers.forEach((number) => this.startNode(number));
     await Promise.all(numbers.map((number) => this.waitUntilReady(number)));
@@ -56,15 +75,16 @@ export class Cluster {
   }
 
   #address = (number, service) => `127.0.0.1:${this.base + 10 * (number - 1) + this.offsets[service]}`;
-  client = (number = 1) => `http://${this.#address(number, 'client')}`;
-  admin = (number = 1) => `http://${this.#address(number, 'admin')}`;
+  #url = (number, service) => `${this.ca ? 'https' : 'http'}://${this.#address(number, service)}`;
+  client = (number = 1) => this.#url(number, 'client');
+  admin = (number = 1) => this.#url(number, 'admin');
 
   startNode(number, ...flags) {
     const seeds = Array.from({ length: this.size }, (_, index) => `--seed=${this.#address(index + 1, 'peer')}`);
     const args = [
       ...['server', `--name=n${number}`, `--zone=z${number}`, `--data-dir=${join(this.directory, `n${number}`)}`],
       ...Object.keys(this.offsets).map((service) => `--${service}-listen=${this.#address(number, service)}`),
-      ...[...SETTINGS.map((setting) => `--set=${setting}`), ...seeds, ...this.flags, ...flags],
+      ...[...SETTINGS.map((setting) => `--set=${setting}`), ...seeds, ...this.flags, ...this.flagsOf(number), ...flags],
     ];
     this.#processes.set(number, spawn(BINARY, args, { stdio: ['ignore', 'ignore', 'inherit'] }));
   }
@@ -73,7 +93,9 @@ export class Cluster {
     const child = this.#processes.get(number);
     // Lines after `ok` list what a ready node lacks, such as other members. Two nodes never have a replica to spare.
     const complete = /^ok\n(.*no replica to spare.*\n)?$/;
-    const isReady = async () => complete.test(await (await fetch(`${this.admin(number)}/readyz`)).text());
+    const url = `${this.admin(number)}/readyz`;
+    const body = async () => (this.ca ? (await once(get(url, { ca: this.ca }), 'response'))[0] : (await fetch(url)).body);
+    const isReady = async () => complete.test(await text(await body()));
     await eventually(`n${number} is ready`, async () => child.exitCode !== null || isReady());
     if (child.exitCode !== null) throw new Error(`n${number} exited with status ${child.exitCode}`);
   }
@@ -95,6 +117,21 @@ export class Cluster {
     const response = await this.send('PUT', `/v1/kv/${bucket}/${encodeURIComponent(key)}?w=all`, body, headers);
     if (!response.ok) throw new Error(await response.text());
   }
+
+  /** Returns the envelope of `bucket/key`. */
+  read = async (path) => (await this.send('GET', `/v1/kv/${path}`, undefined, ENVELOPE)).json();
+  siblings = async (path) => (await this.read(path)).siblings;
+  values = async (path) => (await this.siblings(path)).map((sibling) => sibling.value).sort();
+
+  /** Sets a fault on one node alone. */
+  async inject(number, kind) {
+    const options = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ kind }) };
+    const response = await fetch(`${this.admin(number)}/admin/faults`, options);
+    if (!response.ok) throw new Error(await response.text());
+  }
+
+  /** Makes a node read its token file again. */
+  reload = (number = 1) => this.#processes.get(number).kill('SIGHUP');
 
   async stop() {
     await Promise.all([...this.#processes.keys()].map((number) => this.kill(number)));

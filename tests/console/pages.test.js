@@ -5,16 +5,13 @@ import { after, before, describe } from 'node:test';
 import { browserTests, click, confirm, fill, labelled, open, see } from './browser.js';
 import { Cluster, eventually } from './nodes.js';
 
-const ENVELOPE = { Accept: 'application/vnd.quorate.object+json' };
-
 describe('three nodes', () => {
   const cluster = new Cluster();
-  before(() => cluster.start(3, '--enable-faults', '--set=cluster.partitions=64', '--set=node.staleness.sample=100%'));
+  before(() => cluster.start(3, '--enable-faults', '--set=cluster.partitions=64'));
   after(() => cluster.stop());
   const test = browserTests();
   const visit = (page, name, params) => open(page, cluster.admin(), name, params);
-  const siblings = async (path) => (await (await cluster.send('GET', `/v1/kv/${path}`, undefined, ENVELOPE)).json()).siblings;
-  const values = async (path) => (await siblings(path)).map((sibling) => sibling.value).sort();
+  const { siblings, values } = cluster;
 
   test('every page opens on an empty cluster, by keyboard and in a narrow dark window', async (page) => {
     await page.setViewportSize({ width: 380, height: 800 });
@@ -38,15 +35,45 @@ describe('three nodes', () => {
     assert.equal(await page.evaluate(() => getComputedStyle(document.documentElement).backgroundColor), 'rgb(15, 18, 24)');
   });
 
-  test('the charts show the requests that another node coordinates', async (page) => {
-    await cluster.put('charts', 'k', 'v');
+  test('the charts show the rates and latencies of a known load', async (page, context) => {
+    // Only one node stores this bucket, so the others forward their requests, which must still count once.
+    await cluster.run('bucket', 'set', 'single', 'n=1');
+    await Promise.all(['charts', 'single'].map((bucket) => cluster.put(bucket, 'k', 'v')));
+    await cluster.run('fault', 'slow', 'n3', '--by=100ms');
+    context.after(() => cluster.run('fault', 'heal'));
+    const slowest = { GET: 0, PUT: 0 };
+    async function send(number, method, path) {
+      const began = performance.now();
+      const response = await fetch(`${cluster.client(number)}/v1/kv/${path}`, { method });
+      await response.arrayBuffer();
+      slowest[method] = Math.max(slowest[method], performance.now() - began);
+      return response.status;
+    }
+
+    // The page gets two reports, with the load between them and four seconds apart by its clock.
+    const polls = [];
+    await page.route('**/admin/nodes', (route) => polls.push(route));
+    const answer = (index) => polls[index].continue({ url: `${polls[index].request().url()}?timeout=20s` });
+    const start = Date.now();
+    await page.clock.setFixedTime(start);
     await visit(page, 'overview');
-    const legend = (title) => page.locator('figure', { hasText: title }).locator('.legend b').first().innerText();
-    await eventually('the charts show reads', async () => {
-      await fetch(`${cluster.client(2)}/v1/kv/charts/k?r=1`);
-      const [rate, latency, stale] = await Promise.all(['Requests per second', 'Latency', 'Stale reads'].map(legend));
-      return Number(rate) > 0 && / m?s$/.test(latency) && stale === '0%';
-    });
+    await eventually('the page polls', async () => polls.length === 1);
+    await answer(0);
+    await eventually('the page polls again', async () => polls.length === 2);
+    for (const number of [1, 2]) {
+      for (let done = 0; done < 20; done += 1) assert.equal(await send(number, 'GET', 'charts/k?r=1'), 200);
+      for (const path of ['charts/a', 'charts/b', 'charts/c', 'single/a', 'single/b']) assert.equal(await send(number, 'PUT', `${path}?w=all`), 204);
+    }
+    await page.clock.setFixedTime(start + 4000);
+    await answer(1);
+
+    const legend = (title) => page.locator('figure', { hasText: title }).locator('.legend b').allInnerTexts();
+    await eventually('the charts have a point', async () => (await legend('Requests per second'))[0] !== '–');
+    assert.deepEqual([await legend('Requests per second'), await legend('Errors per second')], [['10', '2.5'], ['0', '0']]);
+    const [reads, writes] = (await legend('Latency')).map((text) => parseFloat(text.replace(',', '')) * (text.endsWith(' s') ? 1000 : 1));
+    // The nodes' histograms are exact to a factor of two. Most writes took at least the injected round trip.
+    assert.ok(reads > 0 && reads <= 2 * slowest.GET, `reads: ${reads} ms, and the client saw ${slowest.GET} ms`);
+    assert.ok(writes >= 200 && writes <= 2 * slowest.PUT, `writes: ${writes} ms, and the client saw ${slowest.PUT} ms`);
   });
 
   test('typing a key marks its replicas, and the link shows the same', async (page) => {
@@ -195,37 +222,6 @@ describe('three nodes', () => {
     await click(page, 'Read');
     await see(page.locator('summary'), value);
     await assertNoMarkup();
-  });
-
-  for (const repair of ['let the hint arrive', 'use read repair']) {
-    test(`the lesson causes a stale read; then ${repair}`, async (page) => {
-      const [n1, n3] = [labelled(page, 'Replica n1'), labelled(page, 'Replica n3')];
-      await visit(page, 'quorum', { key: repair });
-      for (const step of ['Write “apple” with W = all', 'Cut off n3', 'Write “banana” with W = quorum']) await click(page, step);
-      await click(page, 'Read from n3 with R = 1');
-      await see(page.locator('summary'), 'stale read');
-      assert.match(await page.locator('summary').first().innerText(), /“apple”\s*stale read/);
-      assert.deepEqual(await page.locator('details[open] li:has(.counted) .node-name').allInnerTexts(), ['n3']);
-      await Promise.all([see(n3, 'stale'), see(n3, 'Cut off from n1, n2'), see(n1, /Holds \d+ hints? for n3/)]);
-
-      await click(page, `Heal, and ${repair}`);
-      await Promise.all([see(n3, 'banana'), see(n3, 'in sync'), see(page, '5 of 5 done')]);
-      if (repair === 'use read repair') await see(labelled(page.locator('details[open]'), 'n3'), 'repaired');
-      await Promise.all([1, 2, 3].map((number) => cluster.waitUntilReady(number)));
-    });
-  }
-
-  test('a slow replica does not count towards a write quorum', async (page) => {
-    await visit(page, 'quorum', { key: 'slow', w: '2' });
-    await click(page, 'Slow n2');
-    await see(labelled(page, 'Replica n2'), '100 ms delay');
-    await eventually('n1 and n3 form the quorum', async () => {
-      await click(page, 'Write');
-      const counted = await page.locator('details[open] li:has(.counted) .node-name').allInnerTexts();
-      return counted.sort().join() === 'n1,n3';
-    });
-    await click(page, 'Heal n2');
-    await page.getByText('100 ms delay').waitFor({ state: 'detached' });
   });
 
   test('a killed node goes down, with a remedy', async (page) => {

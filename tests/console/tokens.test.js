@@ -3,16 +3,16 @@
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { after, before, describe } from 'node:test';
-import { browserTests, click, confirm, fill, labelled, open, see } from './browser.js';
+import { browserTests, click, confirm, fill, goTo, labelled, open, see } from './browser.js';
 import { Cluster, quorate } from './nodes.js';
 
 describe('tokens', () => {
   const cluster = new Cluster();
   const tokens = {};
+  const file = join(cluster.directory, 'tokens');
   const bearer = (name) => ({ Authorization: `Bearer ${tokens[name]}` });
   before(async () => {
-    const file = join(cluster.directory, 'tokens');
-    const rights = { reader: ['--read=carts', '--monitor'], writer: ['--read=*', '--write=*'] };
+    const rights = { reader: ['--read=carts', '--monitor'], writer: ['--read=*', '--write=*'], shop: ['--read=carts', '--write=carts'] };
     for (const [name, flags] of Object.entries(rights)) {
       tokens[name] = await quorate('token', 'create', name, `--file=${file}`, ...flags);
     }
@@ -27,7 +27,7 @@ describe('tokens', () => {
   }
 
   test(
-    'a read-only token reads its bucket and changes nothing',
+    'a read-only token reads its bucket, and is offered no change',
     async (page) => {
       const urls = [];
       page.on('request', (request) => urls.push(request.url()));
@@ -37,15 +37,14 @@ describe('tokens', () => {
       await signIn(page, tokens.reader);
       await see(labelled(page, 'Replica n1'), 'tea');
       assert.deepEqual(await labelled(page, 'Buckets').locator('span:first-child').allInnerTexts(), ['carts']);
-      await click(page, 'Delete');
-      await confirm(page, 'Delete');
-      await see(page, 'token reader has no write right on bucket carts');
+      await see(page, 'This token may only read this bucket');
+      await page.getByText('Settings', { exact: true }).click();
+      assert.equal(await page.getByText(/^(Edit|Delete|Add a key|Change settings)$/).count(), 0);
       await open(page, cluster.admin(), 'quorum', { bucket: 'carts', key: 'anna' });
-      await click(page, 'Cut n1');
-      await see(page, 'token reader has no admin right');
+      await Promise.all([see(labelled(page, 'Replica n1'), 'tea'), see(page, 'They need the admin right')]);
+      assert.deepEqual(await page.locator('main button:enabled').allInnerTexts(), ['Read']);
       await open(page, cluster.admin(), 'data', { bucket: 'secrets', key: 'anna' });
       await see(page, 'token reader has no right on bucket secrets');
-      assert.equal(await (await cluster.send('GET', '/v1/kv/carts/anna', undefined, bearer('reader'))).text(), 'tea');
 
       const { cookies, origins } = await page.context().storageState();
       assert.deepEqual([cookies, origins], [[], []]);
@@ -57,16 +56,34 @@ describe('tokens', () => {
     { failures: /40[13]/ },
   );
 
+  test('a token for one bucket lands on its data, and is never refused', async (page) => {
+    await page.goto(`${cluster.admin()}/console/`);
+    await signIn(page, tokens.shop);
+    await see(labelled(page, 'Buckets'), 'carts');
+    assert.deepEqual(await page.getByRole('navigation').getByRole('link').allInnerTexts(), ['Data', 'Busiest', 'Try a quorum']);
+    await goTo(page, 'Try a quorum');
+    await click(page, 'Write');
+    await confirm(page, 'Overwrite');
+    await see(labelled(page, 'Replica n1'), 'apple');
+  });
+
   test(
-    'a token without the monitor right still uses its data',
+    'a revoked token returns to the form, and the next one continues the draft',
     async (page) => {
-      await open(page, cluster.admin(), 'overview');
+      await open(page, cluster.admin(), 'data', { bucket: 'carts', key: 'anna' });
+      await signIn(page, tokens.shop);
+      await click(page, 'Edit');
+      await fill(page, 'Value', 'coffee');
+      await quorate('token', 'revoke', 'shop', `--file=${file}`);
+      cluster.reload();
+      await see(page, 'The node no longer accepts your token');
+      assert.equal(await labelled(page, 'Value').isVisible(), false);
+
       await signIn(page, tokens.writer);
-      await see(page, 'token writer has no monitor right');
-      await page.getByRole('link', { name: 'Try a quorum' }).click();
-      await click(page, 'Write');
-      await see(labelled(page, 'Replica n1'), 'apple');
+      await click(page, 'Save');
+      await confirm(page, 'Overwrite');
+      await see(labelled(page, 'Replica n1'), 'coffee');
     },
-    { failures: /403/ },
+    { failures: /401/ },
   );
 });

@@ -114,6 +114,15 @@ describe('usage', () => {
     await row(page, 'Buckets', 'apart').waitFor();
   });
 
+  test("the console's polling is not counted", async (page) => {
+    await put('watched', 'k', 'v');
+    await visit(page, 'data', { bucket: 'watched', key: 'k' });
+    for (let polls = 0; polls < 2; polls += 1) await page.waitForResponse('**/v1/replicas/**');
+    await page.getByRole('link', { name: 'Busiest in the last minute' }).click();
+    // The write, and the page's one listing and one read.
+    assert.match(await page.getByText(/requests with/).innerText(), /^3 requests/);
+  });
+
   test('a group links to exactly its keys', async (page) => {
     await configure('rooms', { group_by: ':' });
     for (const key of ['room1:a', 'room1:b', 'room10:a']) await put('rooms', key, 'hello');
@@ -164,7 +173,11 @@ describe('usage', () => {
     await see(labelled(page, 'Keys'), 'anna');
     await see(page, 'Clients need the monitor right');
     assert.deepEqual(await labelled(page, 'Buckets').getByRole('rowheader').allInnerTexts(), ['private']);
-  }, { failures: /403/ });
+    await fill(page, 'Bucket name', 'ranked');
+    await click(page, 'Filter');
+    await see(page, 'This token has no right on bucket ranked');
+    assert.equal(await page.getByText(/No requests|0 requests/).count(), 0);
+  });
 
   test('overflow, an embedding program and uncounted sizes are named', async (page) => {
     // Two small servers produce none of these.

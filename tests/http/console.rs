@@ -91,7 +91,7 @@ async fn every_file_is_served_without_a_token_under_a_strict_policy_and_within_t
         assert_eq!(response.header("x-content-type-options"), Some("nosniff"));
         total += response.body.len();
     }
-    assert!(total < 170_000, "the console has {total} bytes, and they are sent uncompressed");
+    assert!(total < 200_000, "the console has {total} bytes, and they are sent uncompressed");
 
     let page = send(node.admin_addr(), "GET", "/console/", &[LOCALHOST], "").await;
     assert_eq!(page.header("content-type"), Some("text/html; charset=utf-8"));
@@ -213,6 +213,12 @@ async fn the_console_has_exactly_the_rights_of_its_token() {
     ] {
         assert_eq!(from_console(&node, verb, target, token, "").await.status, status, "{token}: {verb} {target}");
     }
+    for (token, grants) in [("writer", json!(["read:carts", "write:carts"])), ("root", json!(["admin"]))] {
+        assert_eq!(from_console(&node, "GET", "/console/access.json", token, "").await.json()["grants"], grants);
+    }
+    assert_eq!(from_console(&node, "GET", "/console/access.json", "wrong", "").await.status, 401);
+    let anonymous = send(node.admin_addr(), "GET", "/console/access.json", &[LOCALHOST], "").await;
+    assert_eq!((anonymous.status, &anonymous.json()["grants"]), (200, &Value::Null));
     // A page that rebinds a DNS name has no token, so any name will do.
     let named = [("host", "db.test"), FROM_SCRIPT, ("origin", "https://db.test"), ("authorization", "Bearer writer")];
     assert_eq!(send(node.admin_addr(), "DELETE", KEY, &named, "").await.status, 204);

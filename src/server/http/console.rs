@@ -4,7 +4,7 @@
 //!
 //! | Path | Content |
 //! |---|---|
-//! | `/console/` | The page's files, and what this listener lets it do. They are public |
+//! | `/console/` | The page's files, and what this listener and the caller's token let it do. They are public |
 //! | `/v1/` | The client API, with tokens or on a test node (see [`reach`]) |
 //! | `/nodes/NAME/` | These same paths on another node of a local test cluster (see [`relay`]) |
 
@@ -61,7 +61,7 @@ impl Console {
         }
         if is_file {
             let start = self.api.start_request();
-            let answer = self.serve_file(&parts);
+            let answer = self.serve_file(&parts, remote);
             let mut response = self.answer(&parts, body, start, answer);
             files::add_policy(response.headers_mut(), reach::direct_address(self, &parts.headers).as_deref());
             return Dispatch::Answered(response);
@@ -93,7 +93,7 @@ impl Console {
         self.api.finish(&parts.method, start, answer)
     }
 
-    fn serve_file(&self, parts: &Parts) -> Result<Reply, Problem> {
+    fn serve_file(&self, parts: &Parts, remote: Option<SocketAddr>) -> Result<Reply, Problem> {
         self.api.check_head(parts)?;
         if !matches!(parts.method, Method::GET | Method::HEAD) {
             return Err(Problem::method_not_allowed("GET, HEAD"));
@@ -106,12 +106,20 @@ impl Console {
                 Ok(redirect)
             }
             Some("access.json") => {
+                // The page asks before it has a token, and that is not worth a line in the audit log.
+                let grants = if self.needs_token() && !parts.headers.contains_key(header::AUTHORIZATION) {
+                    None
+                } else {
+                    Some(Caller::authenticate(&self.api, parts, remote, self.admin_token.as_ref())?.grants())
+                };
+
                 let data = reach::check(self, &parts.headers);
                 let direct = reach::direct_address(self, &parts.headers);
                 let reason = |checked: Result<(), Refusal>| checked.err().map(|refusal| refusal.to_string());
                 json(&json!({
                     "needs_token": self.needs_token(),
-                "data_refusal": if direct.is_some() { None } else { reason(data) },
+                    "grants": grants,
+                    "data_refusal": if direct.is_some() { None } else { reason(data) },
                     "client_address": direct,
                     "relay_refusal": reason(relay::check_enabled(self).and(data)),
                 }))

@@ -183,6 +183,19 @@ impl<R: Request> Caller<'_, R> {
         token.grants.contains(&Grant::Monitor) || token.grants.contains(&Grant::Admin)
     }
 
+    /// Lists the caller's rights, in the form of the token file.
+    pub(crate) fn grants(&self) -> Vec<String> {
+        let admin = Grant::Admin.to_string();
+        match &self.principal {
+            Principal::Token(token) => token.grants.iter().map(ToString::to_string).collect(),
+            // With a token file, the client API does not accept the admin token.
+            Principal::AdminToken if self.control.security.policy().tokens.is_some() => vec![admin],
+            Principal::AdminToken | Principal::Anonymous => {
+                Right::ALL.iter().map(|right| format!("{}:*", right.as_str())).chain([admin]).collect()
+            }
+        }
+    }
+
     /// Checks that a right covers every bucket, whatever its name.
     pub(crate) fn require_on_all_buckets(&self, right: Right) -> Result<(), R::Refusal> {
         match &self.principal {
