@@ -245,7 +245,11 @@ describe('the data page', () => {
       for (const key of 'order/04242') {
         input.value += key;
         input.dispatchEvent(new Event('input'));
-        await new Promise((resolve) => addEventListener('hashchange', () => setTimeout(resolve), { once: true }));
+        await new Promise((resolve) => {
+          addEventListener('hashchange', () => setTimeout(resolve), { once: true });
+          // A key that was lost never reaches it.
+          setTimeout(resolve, 1000);
+        });
       }
     });
     assert.equal(await labelled(page, 'Key or prefix').inputValue(), 'order/04242');
