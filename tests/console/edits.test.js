@@ -50,7 +50,9 @@ describe('edits', () => {
       const [{ expires_at }] = await siblings(`${bucket}/renewed`);
       await save(page);
       await saved(page);
-      assert.deepEqual((await siblings(`${bucket}/renewed`)).map((now) => [now.value, now.expires_at]), [['new', expires_at]], bucket);
+      // A cache derives the time from its monotonic clock for each response, so the last digits vary.
+      const isRenewed = (now) => Math.abs(new Date(now.expires_at) - new Date(expires_at)) < 1000;
+      assert.deepEqual((await siblings(`${bucket}/renewed`)).map((now) => [now.value, isRenewed(now)]), [['new', true]], bucket);
     }
   });
 
