@@ -167,14 +167,21 @@ async fn snapshot_restores_as_an_independent_cluster() {
     let list = quorate(&["snapshot", "list", "--admin", &servers[1].admin_address()]);
     let list = String::from_utf8(list.stdout).unwrap();
     assert!(list.contains("first") && list.contains("second") && list.matches("3/3").count() == 2, "{list}");
-    // A failed snapshot does not count toward `--keep`, but excess snapshots are still deleted.
+    // `--keep` deletes only unnamed snapshots. A failed one does not count toward it, but the excess is still deleted.
     let admin = servers[1].admin_address();
-    for (keep, first_stays) in [("2", true), ("1", false)] {
+    let create_unnamed = || {
+        let created = quorate(&["snapshot", "create", "--keep", "2", "--admin", &admin]);
+        assert!(created.status.success(), "{}", stderr(&created));
+        String::from_utf8(created.stdout).unwrap().trim().to_owned()
+    };
+    let (older, newer) = (create_unnamed(), create_unnamed());
+    for (keep, older_stays) in [("2", true), ("1", false)] {
         let refused = quorate(&["snapshot", "create", "--name", "second", "--keep", keep, "--admin", &admin]);
         assert_eq!(refused.status.code(), Some(1), "{}", stderr(&refused));
         assert!(stderr(&refused).contains("already"), "{}", stderr(&refused));
-        assert!(servers.iter().all(|server| snapshot_dir(server, "first").exists() == first_stays), "--keep {keep}");
-        assert!(servers.iter().all(|server| snapshot_dir(server, "second").exists()), "--keep {keep}");
+        for (name, stays) in [("first", true), ("second", true), (&older, older_stays), (&newer, true)] {
+            assert!(servers.iter().all(|server| snapshot_dir(server, name).exists() == stays), "--keep {keep}: {name}");
+        }
     }
     snapshot(&client, "third").await;
     let removed = quorate(&["snapshot", "delete", "third", "--yes", "--admin", &admin]);

@@ -333,7 +333,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         answers: &[Success { description: "the remaining snapshots", ..ok(&[json_of::<SnapshotsView>()]) }],
         problems: &[NOT_FOUND_ERRORS, &[of(ErrorCode::NotServing)]],
         serve: Some(|call| {
-            Box::pin(async move { json(&call.api.node.remove_snapshot(call.path_param("snapshot").to_owned()).await?) })
+            Box::pin(async move { json(&call.api.node.remove_snapshot(call.decoded_param("snapshot")?).await?) })
         }),
         ..GET
     },

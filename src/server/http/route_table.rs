@@ -185,6 +185,12 @@ impl<'a> Call<'a> {
         index.and_then(|at| self.parts.uri.path().split('/').nth(at)).unwrap_or_default()
     }
 
+    /// Returns the text of the path segment that matched `{name}`.
+    pub(super) fn decoded_param(&self, name: &str) -> Result<String, Problem> {
+        let decoded = percent_decode(self.path_param(name)).and_then(|bytes| String::from_utf8(bytes.to_vec()).ok());
+        decoded.ok_or_else(|| Problem::bad_parameter(format!("the {name} in the path is not percent-encoded UTF-8")))
+    }
+
     /// Returns the bucket in the path.
     pub(super) fn bucket(&self) -> Result<Bucket, Problem> {
         let bad = || Problem::bad_parameter("a % in the path is not followed by two hexadecimal digits");

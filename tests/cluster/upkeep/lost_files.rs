@@ -26,12 +26,15 @@ async fn with_many_tables(size: usize, root: &Path) -> Vec<Server> {
         put(&servers[0], round * KEYS_PER_ROUND..(round + 1) * KEYS_PER_ROUND, SIZE).await;
         // A snapshot writes one table file per keyspace.
         assert!(create_snapshot(&servers[0], &format!("s{round}")).status.success());
+        if let Some(previous) = round.checked_sub(1) {
+            assert!(admin(&servers[0], &["snapshot", "delete", &format!("s{previous}"), "--yes"]).status.success());
+        }
     }
     servers
 }
 
 fn create_snapshot(server: &Server, name: &str) -> Output {
-    admin(server, &["snapshot", "create", "--name", name, "--keep", "1"])
+    admin(server, &["snapshot", "create", "--name", name])
 }
 
 /// Returns the table files with values, oldest first.

@@ -17,6 +17,7 @@ use crate::client::Client;
 use crate::kv::ErrorCode;
 use crate::kv::admin::layouts::OperationView;
 use crate::kv::admin::{SnapshotRequest, SnapshotView, SnapshotsView};
+use crate::kv::wire::date::{parse_rfc3339, rfc3339};
 use crate::platform::env::Env;
 
 pub(super) const SNAPSHOT: &str = "\
@@ -37,7 +38,7 @@ previous snapshot; NEW is the additional disk space used.
 Examples:
   quorate snapshot create
   quorate snapshot create --name before-upgrade
-  quorate snapshot create --keep 7             then delete all but the newest seven";
+  quorate snapshot create --keep 7             then keep the newest seven of those without a --name";
 
 const LIST: &str = "\
 COPIES counts the members that still have their copy. NEW is the size not shared with earlier snapshots.
@@ -85,7 +86,7 @@ struct CreateArgs {
     /// Snapshot name: letters, digits, '.', '_', '-'. Default: the current time.
     #[arg(long)]
     name: Option<String>,
-    /// Afterwards, delete the oldest snapshots until N complete ones remain, even if this one failed.
+    /// Afterwards, delete the oldest snapshots without a --name until N complete ones remain, even if this one failed.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
     #[command(flatten)]
@@ -138,6 +139,9 @@ fn print_snapshots(listing: &SnapshotsView, admin: &AdminArgs) -> Result<(), Fai
 
 async fn create(args: CreateArgs) -> Result<(), Failure> {
     let client = admin_client(&args.admin)?;
+    if args.keep.is_some() && args.name.as_deref().is_some_and(|name| !is_default_name(name)) {
+        warn("warning:", "--keep never deletes a named snapshot such as this one; leave out --name to rotate it");
+    }
     let started = client.begin_snapshot(&SnapshotRequest { name: args.name }).await;
     let started = started.map_err(Failure::from_write_error)?;
     let ended = watch(&client, &started.id).await?;
@@ -179,12 +183,17 @@ async fn prune_snapshots(client: &Client, keep: usize, made: Option<&str>) -> Re
     Ok(())
 }
 
-/// Returns the snapshots older than the newest `keep` complete ones, ignoring those of backups. The input must be sorted oldest first.
+/// Returns whether a snapshot has the name that a node gives it: the time, with dashes for colons.
+fn is_default_name(name: &str) -> bool {
+    name.split_once('T').is_some_and(|(date, time)| {
+        let text = format!("{date}T{}", time.replace('-', ":"));
+        parse_rfc3339(&text).is_some_and(|time| rfc3339(time) == text)
+    })
+}
+
+/// Returns the unnamed snapshots older than the newest `keep` complete ones. The input must be sorted oldest first.
 fn outdated(listing: &[SnapshotView], keep: usize) -> Vec<&str> {
-    #[cfg(feature = "backup")]
-    let listing = Vec::from_iter(
-        listing.iter().filter(|snapshot| crate::cli::backup::SnapshotName::parse(&snapshot.name).is_none()),
-    );
+    let listing = Vec::from_iter(listing.iter().filter(|snapshot| is_default_name(&snapshot.name)));
     let complete = listing.iter().enumerate().rev().filter(|(_, snapshot)| snapshot.complete);
     let first = complete.map(|(at, _)| at).nth(keep.saturating_sub(1)).unwrap_or(0);
     listing[..first].iter().map(|snapshot| snapshot.name.as_str()).collect()
@@ -281,11 +290,13 @@ mod tests {
         }
     }
 
-    #[cfg(feature = "backup")]
+    const TIMES: [&str; 3] = ["2026-01-01T00-00-00.000Z", "2026-01-02T00-00-00.000Z", "2026-01-03T00-00-00.000Z"];
+
     #[test]
-    fn snapshot_of_a_backup_is_neither_counted_nor_deleted() {
-        let listing = ["old", "backup-0000000a-0000000b", "new"].map(|name| snapshot(name, [true; 2]));
-        assert_eq!((outdated(&listing, 2), outdated(&listing, 1)), (vec![], vec!["old"]));
+    fn named_snapshot_is_neither_counted_nor_deleted() {
+        let names = ["before-upgrade", "2025-12-31T00-00-00Z", TIMES[0], "backup-0000000a-0000000b", TIMES[1], "new"];
+        let listing = names.map(|name| snapshot(name, [true; 2]));
+        assert_eq!((outdated(&listing, 2), outdated(&listing, 1)), (vec![], vec![TIMES[0]]));
     }
 
     #[test]
@@ -305,8 +316,8 @@ mod tests {
 
     #[test]
     fn retention_counts_only_complete_snapshots() {
-        let listing = ["a", "b", "c"].map(|name| snapshot(name, [true, name != "b"]));
-        assert_eq!(outdated(&listing, 1), ["a", "b"]);
+        let listing = TIMES.map(|name| snapshot(name, [true, name != TIMES[1]]));
+        assert_eq!(outdated(&listing, 1), TIMES[..2]);
         assert_eq!(outdated(&listing, 2), [""; 0]);
     }
 }
