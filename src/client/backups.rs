@@ -49,6 +49,10 @@ impl Client {
         self.execute_slow_admin(request).await.map(drop)
     }
 
+    pub(crate) async fn record_restore(&self) -> Result<(), Error> {
+        self.execute_slow_admin(self.admin_request(Method::POST, "/admin/backups/restores")?).await.map(drop)
+    }
+
     pub(crate) async fn report_archive(
         &self,
         bucket: &Bucket,

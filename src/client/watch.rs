@@ -92,6 +92,9 @@ impl Client {
         if options.complete {
             request.param("complete", "1");
         }
+        if options.pause {
+            request.param("pause", "1");
+        }
         if let Some(cursor) = &options.cursor {
             request.param("cursor", cursor.as_str());
         }

@@ -85,6 +85,8 @@ pub struct ChangeOptions {
     pub trace: Option<Trace>,
     /// Whether to report the [`Coverage`] of the page. All pages since the start must have done so.
     pub(crate) complete: bool,
+    /// With `complete`, whether the bucket's transactions wait while the page is read.
+    pub(crate) pause: bool,
 }
 
 impl Default for ChangeOptions {
@@ -98,6 +100,7 @@ impl Default for ChangeOptions {
             timeout: Duration::from_secs(5),
             trace: None,
             complete: false,
+            pause: false,
         }
     }
 }
@@ -214,6 +217,25 @@ pub(crate) struct Coverage {
     pub(crate) cluster: String,
     /// The cluster's time when the page was finished, in Unix milliseconds.
     pub(crate) time_ms: u64,
+    /// The bucket's transactions in this page and the earlier ones. Release 0.8.0 does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) transactions: Option<Transactions>,
+}
+
+/// The state of a bucket's transactions in a copy of it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Transactions {
+    /// The bucket has had none.
+    #[default]
+    None,
+    /// The copy has all writes of each transaction, or none of them.
+    Whole,
+    /// It may have a part of one. A later page can complete it.
+    Partial,
+    /// It may have a part of one, and no later page can tell, because a release before 0.9.0 has served some page.
+    #[serde(other)]
+    Unchecked,
 }
 
 /// One page of a change feed.

@@ -71,7 +71,7 @@ pub use crate::protocol::quorum::{Counted, Repair as RepairMode};
 pub use crate::protocol::types::{IndexQuery, ListRange};
 pub use bucket_options::BucketOptions;
 pub use changes::{Change, ChangeCursor, ChangeOptions, ChangePage};
-pub(crate) use changes::{Coverage, MAX_CHANGES_WAIT};
+pub(crate) use changes::{Coverage, MAX_CHANGES_WAIT, Transactions};
 pub use convert::views;
 pub(crate) use convert::{
     check_expiry, check_write, etag_of, expired, open_context, open_floor, payload_of, request_of, requested_lifetime,

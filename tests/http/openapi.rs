@@ -159,7 +159,7 @@ fn openapi_has_no_form_that_breaks_client_generators() {
 }
 
 /// Operations that may fail on a healthy cluster, with their expected error codes.
-const REFUSED: [(&str, &str); 32] = [
+const REFUSED: [(&str, &str); 33] = [
     // The example bucket has no change feed.
     ("getChanges", "bad_parameter"),
     ("getChangesHead", "bad_parameter"),
@@ -187,6 +187,7 @@ const REFUSED: [(&str, &str); 32] = [
     // Only a node's own listeners serve backups; see tests/cluster/backups.
     ("beginBackup", "not_yet"),
     ("recordBackup", "not_yet"),
+    ("recordRestore", "not_yet"),
     ("restorePages", "not_yet"),
     ("reportArchive", "not_yet"),
     ("forgetArchive", "not_yet"),

@@ -105,6 +105,8 @@ pub(crate) enum ArchiveError {
     RepeatedTime(String),
     #[error("the bucket may have been purged or lost between {} and {}, when its feed was interrupted", rfc3339(*.from), rfc3339(*.to))]
     Interrupted { from: Wall, to: Wall },
+    #[error("a release before 0.9.0 has archived this point, so it may have only a part of a transaction")]
+    UncheckedTransactions,
     #[error("the segment {0} is missing")]
     Missing(String),
     #[error("the segment {segment} is damaged: {cause}")]

@@ -20,6 +20,7 @@ use crate::protocol::causality::{self, Dot, Object, Payload, Supersedes, Version
 use crate::protocol::gc::Epoch;
 use crate::protocol::pacing::Backoff;
 use crate::protocol::quorum::{Explain, Level, Requirement};
+use crate::protocol::ring::Layout;
 use crate::protocol::ring::restored::is_restored;
 use crate::protocol::types::{Mono, ObjectId, Stamp};
 
@@ -286,12 +287,7 @@ impl<'a> Batch<'a> {
             now: time.estimate(),
             is_time_known: time.known().is_some(),
             gc_epoch: if inner.env.buggify.breaks(bugs::VERSION_OMITS_EPOCH) { 0 } else { gc_epoch.0 },
-            version_floor: if is_restored(located.snapshot.newest().cluster()) {
-                let generation = located.snapshot.newest().settings(&self.id.bucket).generation_count();
-                Version::floor_after_restore(ballot, generation, inner.replica.max_clock_drift())
-            } else {
-                0
-            },
+            version_floor: self.version_floor(located.snapshot.newest(), ballot),
             idempotency_window: inner.coordinator.idempotency_window(),
             keeps_expired: self.id.bucket.parent().is_some(),
         };
@@ -325,6 +321,16 @@ impl<'a> Batch<'a> {
                 Err(Error::refused(ErrorCode::WriteTimeout, detail).into())
             }
         }
+    }
+
+    /// Returns the bound that keeps new versions above those of the cluster that this one's data is from.
+    fn version_floor(&self, layout: &Layout, ballot: Stamp) -> u64 {
+        if layout.restored_at().is_none() && !is_restored(layout.cluster()) {
+            return 0;
+        }
+        let generation = layout.settings(&self.id.bucket).generation_count();
+        let drift = self.proposer.inner.replica.max_clock_drift();
+        Version::floor_after_restore(ballot, generation, drift, layout.restored_at().unwrap_or_default())
     }
 
     /// Stores the proposal locally. After an error, it is neither stored nor sent.

@@ -46,6 +46,9 @@ pub(super) struct Cursor {
     /// Whether every page so far was read by the rules for complete pages.
     #[prost(bool, tag = "9")]
     pub(super) can_complete: bool,
+    /// Whether those pages also waited for the locks of transactions. Release 0.8.0 does not, and drops this field.
+    #[prost(bool, tag = "10")]
+    pub(super) waits_for_locks: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -145,6 +148,7 @@ mod tests {
             logs: (1..=members).map(|store| LogCursor { store, position, is_broken: false }).collect(),
             recent: Vec::new(),
             can_complete: false,
+            waits_for_locks: false,
         }
     }
 

@@ -14,6 +14,7 @@ mod retention;
 mod round;
 mod state;
 mod waiters;
+mod whole;
 
 pub use retention::ChangeLogOptions;
 pub(crate) use state::{FeedHost, Feeds};

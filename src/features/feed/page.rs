@@ -17,7 +17,10 @@ use crate::dynamo::coordinator::ListMode;
 use crate::dynamo::coordinator::ListPlan;
 use crate::dynamo::peers::{SILENT_AFTER, Silence};
 use crate::features::atomic::AtomicPlan;
-use crate::kv::{Change, ChangeOptions, ETag, Error, ErrorCode, ErrorReason, LIST_BYTES, ReadOptions, RepairMode};
+use crate::features::transactions::Registers;
+use crate::kv::{
+    Change, ChangeOptions, ETag, Error, ErrorCode, ErrorReason, LIST_BYTES, ReadOptions, RepairMode, Transactions,
+};
 use crate::platform::env::{Bug, bugs};
 use crate::platform::transport::messages::changes::{LogPage, LogPosition, LogStart, LogStatus, ReadLog};
 use crate::protocol::quorum::Level;
@@ -39,6 +42,7 @@ pub(super) struct Progress {
     pub(super) changes: Vec<Change>,
     pub(super) more: bool,
     pub(super) is_complete: bool,
+    pub(super) transactions: Transactions,
     /// The head of each log that was read.
     pub(super) heads: Vec<Head>,
 }
@@ -119,6 +123,7 @@ impl PageBuilder<'_> {
             return Err(self.unavailable(round.has_layout_mismatch));
         }
         cursor.can_complete = self.options.complete;
+        cursor.waits_for_locks = self.options.complete;
         cursor.logs = logs.into_iter().filter(|log| !log.is_at_start()).collect();
         Ok(cursor)
     }
@@ -201,7 +206,7 @@ impl PageBuilder<'_> {
             let heads = round.heads();
             let is_complete = options.complete && round.is_complete(&read, has_majority);
             let more = round.advance(cursor, &read) || !has_majority;
-            return Ok(Progress { changes, more, is_complete, heads });
+            return Ok(Progress { changes, more, is_complete, heads, ..Progress::default() });
         }
     }
 
@@ -285,8 +290,13 @@ impl PageBuilder<'_> {
             let operation = Operation::new(Action::Read);
             let trace = trace.map(|trace| trace.id);
             let plan = AtomicPlan { operation, level: Level::Quorum, durable: 0, timeout, explain: false, trace };
-            // A locked key is reported with its current value. The release logs the key again.
-            let mut read = self.feeds.proposer.apply(&id, plan).await?;
+            let mut read = if self.options.complete && !self.feeds.env.buggify.injects(Bug::PagePassesLocks) {
+                let registers = Registers::new(&self.feeds.transactor, id.bucket.clone(), timeout);
+                Box::pin(registers.apply(&id, plan)).await?
+            } else {
+                // A locked key is reported with its current value. The release logs the key again.
+                self.feeds.proposer.apply(&id, plan).await?
+            };
             if self.options.values {
                 read.applied = self.host.assemble(&id, read.applied, self.time_left()).await?;
             }

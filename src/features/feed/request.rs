@@ -90,7 +90,7 @@ impl Feeds {
         let mut request = FeedRequest { feeds: self, host, bucket, options, cursor };
         let wait_until = clock.now() + options.wait;
         loop {
-            let (Progress { changes, more, is_complete, heads }, mut cursor) = request.attempt().await?;
+            let (Progress { changes, more, is_complete, transactions, heads }, mut cursor) = request.attempt().await?;
             let wait = wait_until.since(clock.now());
             if changes.is_empty() && !more && !wait.is_zero() {
                 let mut waiting = self.logs.watch(cursor.feed, &options.prefix, &heads);
@@ -108,6 +108,7 @@ impl Feeds {
                 let layout = if options.complete { self.layout_manager.newest() } else { None };
                 let coverage = layout.map(|layout| Coverage {
                     complete: is_complete,
+                    transactions: Some(transactions),
                     cluster: layout.cluster().to_string(),
                     time_ms: self.peers.clock().now().estimate().0,
                 });
@@ -160,9 +161,9 @@ impl FeedRequest<'_> {
                 .clone(),
         };
         let was_scanning = cursor.scan.is_some();
-        let mut progress = page.next(&mut cursor).await?;
+        let mut progress = next_page(&page, &mut cursor).await?;
         if was_scanning && cursor.scan.is_none() && progress.changes.is_empty() {
-            progress = page.next(&mut cursor).await?;
+            progress = next_page(&page, &mut cursor).await?;
         }
         // The reads may have used a later generation of the bucket.
         if options.complete && !progress.changes.is_empty() {
@@ -184,4 +185,8 @@ impl FeedRequest<'_> {
         }
         Ok(())
     }
+}
+
+async fn next_page(page: &PageBuilder<'_>, cursor: &mut Cursor) -> Result<Progress, Failure> {
+    if page.options.complete { Box::pin(page.next_with_transactions(cursor)).await } else { page.next(cursor).await }
 }

@@ -11,6 +11,7 @@ use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::Replica;
 use crate::features::atomic::Proposer;
+use crate::features::transactions::Transactor;
 use crate::kv::{Error, ReadAnswer, ReadOptions};
 use crate::platform::env::{BoxFuture, Env};
 use crate::platform::metrics::Metrics;
@@ -43,6 +44,7 @@ pub(crate) struct Feeds {
     pub(super) peers: Peers,
     pub(super) layout_manager: LayoutManager,
     pub(super) proposer: Proposer,
+    pub(super) transactor: Arc<Transactor>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) max_clock_drift: Duration,
     pub(super) logs: MemberLogs,
@@ -52,7 +54,12 @@ pub(crate) struct Feeds {
 
 impl Feeds {
     /// Creates the feeds, and serves this node's logs to the other members.
-    pub(crate) fn start(context: &NodeContext, proposer: &Proposer, max_clock_drift: Duration) -> Self {
+    pub(crate) fn start(
+        context: &NodeContext,
+        proposer: &Proposer,
+        transactor: &Arc<Transactor>,
+        max_clock_drift: Duration,
+    ) -> Self {
         let NodeContext { env, replica, peers, layout_manager, metrics } = context;
         Self {
             env: env.clone(),
@@ -60,6 +67,7 @@ impl Feeds {
             peers: peers.clone(),
             layout_manager: layout_manager.clone(),
             proposer: proposer.clone(),
+            transactor: Arc::clone(transactor),
             metrics: Arc::clone(metrics),
             max_clock_drift,
             logs: MemberLogs::start(context),

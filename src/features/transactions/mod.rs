@@ -3,7 +3,7 @@
 //! An `attempt` performs the steps that its [`View`] asks for, on the `registers` of a bucket, and `loads`
 //! reads its keys, within the node's `memory`. It commits in one of
 //! this node's `slots`. `settle` ends the attempts of other nodes, and `recovery` those that no client waits for. Attempts on
-//! hot keys take turns at `gates`.
+//! hot keys take turns at `gates`, and an archive can `pause` all of a bucket's.
 //!
 //! `datatypes::transactions` makes the decisions, and `kv::transaction` is the API.
 
@@ -12,6 +12,7 @@ mod gates;
 mod listing;
 mod loads;
 mod memory;
+mod pause;
 mod recovery;
 mod registers;
 mod settle;
@@ -26,6 +27,7 @@ use self::gates::HotKeys;
 pub(crate) use self::listing::scan_plan;
 use self::loads::LoadLimits;
 use self::memory::LoadMemory;
+use self::pause::Pauses;
 pub(crate) use self::registers::Registers;
 use self::settle::Outcomes;
 use self::slots::Pools;
@@ -61,6 +63,7 @@ pub(crate) struct Transactor {
     cache: Arc<Cache>,
     metrics: Arc<Metrics>,
     pools: Pools,
+    pauses: Pauses,
     hot_keys: HotKeys,
     outcomes: Outcomes,
     load_limits: LoadLimits,
@@ -84,12 +87,14 @@ impl Transactor {
             cache: Arc::clone(cache),
             metrics: Arc::clone(metrics),
             pools: Pools::default(),
+            pauses: Pauses::default(),
             hot_keys: HotKeys::default(),
             outcomes: Outcomes::default(),
             load_limits: LoadLimits::default(),
             memory: LoadMemory::new(max_loaded_bytes),
         });
         recovery::start(&this);
+        pause::serve(&this);
         this
     }
 }

@@ -60,6 +60,11 @@ impl Pool {
         self.idle.lock()
     }
 
+    /// Returns whether no attempt has a slot.
+    pub(super) fn is_unused(&self) -> bool {
+        self.permits.available_permits() == usize::from(SLOTS)
+    }
+
     /// Returns whether no attempt is running, and none has left a slot that needs a reset.
     pub(super) fn is_quiet(&self) -> bool {
         let idle = self.idle();
@@ -93,6 +98,8 @@ impl Slot {
     pub(super) async fn acquire(registers: &Registers) -> Result<(Self, AttemptId), Error> {
         let transactor = &registers.transactor;
         let env = &transactor.env;
+        registers.wait_out_pause().await;
+
         let pool = transactor.pools.of(&registers.bucket);
         let mut slot = loop {
             let permit = env.timeout(registers.time_left(), Arc::clone(&pool.permits).acquire_owned()).await;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum Stall {
     Scan,
     Backlog,
+    Transactions,
     LayoutChange,
     MissingSegment,
     Cluster,
@@ -22,9 +23,10 @@ pub(crate) enum Stall {
 
 impl Stall {
     /// The reasons that a follower of this release gives.
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::Scan,
         Self::Backlog,
+        Self::Transactions,
         Self::LayoutChange,
         Self::MissingSegment,
         Self::Cluster,
@@ -37,6 +39,7 @@ impl Stall {
         match self {
             Self::Scan => "scan",
             Self::Backlog => "backlog",
+            Self::Transactions => "transactions",
             Self::LayoutChange => "layout_change",
             Self::MissingSegment => "missing_segment",
             Self::Cluster => "cluster",
@@ -51,6 +54,7 @@ impl Stall {
         match self {
             Self::Scan => "the follower is scanning the bucket",
             Self::Backlog => "the follower has not caught up with the writes",
+            Self::Transactions => "the bucket's transactions do not pause for long enough to read a point",
             Self::LayoutChange => "a layout change is moving the bucket's replicas",
             Self::MissingSegment => "the archive has lost a segment, so the follower scans the bucket again",
             Self::Cluster => "the follower's requests to the cluster fail or are slow",

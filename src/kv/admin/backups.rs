@@ -32,6 +32,8 @@ pub(crate) trait BackupAdmin: Send + Sync {
     fn report_archive(&self, bucket: Bucket, report: ArchiveReport) -> BoxFuture<'_, Result<(), Error>>;
     fn forget_archive(&self, bucket: Bucket) -> BoxFuture<'_, ()>;
     fn archives(&self) -> Vec<ArchiveView>;
+    /// Raises all later versions of linearizable keys above those that any other cluster has assigned so far.
+    fn record_restore(&self) -> BoxFuture<'_, Result<(), Error>>;
     fn restore_pages(&self, bucket: Bucket, pages: PagesDocument) -> BoxFuture<'_, Result<PagesOutcome, Error>>;
 }
 

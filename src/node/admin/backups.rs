@@ -55,6 +55,10 @@ impl BackupAdmin for BackupRequests {
         self.0.state.archives.views()
     }
 
+    fn record_restore(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.0.bucket_changes.record_restore())
+    }
+
     fn restore_pages(&self, bucket: Bucket, pages: PagesDocument) -> BoxFuture<'_, Result<PagesOutcome, Error>> {
         let services = &self.0;
         let node = &services.state;

@@ -16,6 +16,7 @@ mod lease;
 pub(super) mod locks;
 pub(super) mod names;
 mod purge;
+mod restores;
 pub(super) mod second_cluster;
 pub(super) mod stranded;
 pub(super) mod survey;

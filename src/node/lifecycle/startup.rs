@@ -228,8 +228,8 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     let worker_registry = WorkerRegistry::yielding(&context);
     let backups = repair::Backups::start(&context, &worker_registry);
     let archives = repair::Archives::start(&context);
-    let feeds = Feeds::start(&context, &proposer, drift);
     let transactor = Transactor::start(&context, &proposer, &cache, node_options.resources.responses);
+    let feeds = Feeds::start(&context, &proposer, &transactor, drift);
     let collections = Collections::start(&context, &proposer, &transactor);
     if is_fleet {
         folding::start(&context, &coordinator, &worker_registry, config.cluster.idempotency_window);

@@ -130,6 +130,10 @@ bugs! {
     TrimUnreadableLog = TRIM_UNREADABLE_LOG,
     /// The read of a key leaves out the members whose logs named it.
     PageIgnoresLogOwners = PAGE_IGNORES_LOG_OWNERS,
+    /// A complete page has only whole transactions, even if one commits during it.
+    PageIgnoresCommits = PAGE_IGNORES_COMMITS,
+    /// A page with coverage reports a locked key with its old value.
+    PagePassesLocks = PAGE_PASSES_LOCKS,
     /// The log of an unsynced member counts toward a complete page.
     PageCountsUnsyncedLog = PAGE_COUNTS_UNSYNCED_LOG,
     /// Every page after the initial scan is complete.

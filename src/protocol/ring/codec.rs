@@ -31,7 +31,7 @@ const ENCODING_WITH_TRANSACTIONS: u8 = 3;
 const ENCODING_WITH_EXCLUSIONS: u8 = 4;
 /// The same fields, followed by a [`Trailer`]: major and minor release | count, store IDs of the non-voters. If there
 /// are indexes, they end the layout: count, then bucket | name | ID | scope | count (u8), fields. An index of
-/// version 2 adds 2 to its scope, and needs release 0.7.
+/// version 2 adds 2 to its scope, and needs release 0.7. A release from 0.9 on is followed by the time of a restore, or 0.
 const ENCODING_WITH_TRAILER: u8 = 5;
 /// As encoding 5, followed by a [`FleetState`]: founding time | branch | losses | mark. It never reaches a disk.
 const ENCODING_OF_FLEET: u8 = 6;
@@ -98,9 +98,13 @@ pub(super) fn encode(spec: &LayoutSpec, trailer: Option<&Trailer>) -> Bytes {
 }
 
 fn put_trailer(out: &mut BytesMut, trailer: &Trailer) {
-    let Trailer { lowest_release: Release(major, minor), non_voters, fleet, loss_scope, indexes } = trailer;
+    let Trailer { lowest_release: Release(major, minor), non_voters, fleet, loss_scope, indexes, restored_at } =
+        trailer;
     out.put_u16(*major);
     out.put_u16(*minor);
+    if trailer.lowest_release >= Release::RESTORE_TIMES {
+        out.put_u64(restored_at.unwrap_or_default().0);
+    }
     put_count(out, non_voters.len());
     non_voters.iter().for_each(|store| out.put_slice(store.as_bytes()));
 
@@ -325,6 +329,9 @@ impl<'a> Reader<'a> {
             return Err(LayoutError::Unsound(detail));
         }
 
+        let restored_at = if lowest_release >= Release::RESTORE_TIMES { self.u64()? } else { 0 };
+        let restored_at = (restored_at > 0).then_some(Wall(restored_at));
+
         let mut non_voters = Vec::new();
         for _ in 0..self.count(MEMBERS_MAX, "non-voters")? {
             non_voters.push(StoreId::from_bits(self.u128()?));
@@ -337,9 +344,15 @@ impl<'a> Reader<'a> {
         let loss_scope = if format == ENCODING_WITH_LOSS_SCOPE { Some(self.loss_scope(q)?) } else { None };
         let indexes = if self.0.is_empty() { Vec::new() } else { self.indexes()? };
 
-        let trailer =
-            Trailer { lowest_release, non_voters: non_voters.into_iter().collect(), fleet, loss_scope, indexes };
-        let is_canonical = trailer.release_for_indexes() <= Some(lowest_release);
+        let trailer = Trailer {
+            lowest_release,
+            non_voters: non_voters.into_iter().collect(),
+            fleet,
+            loss_scope,
+            indexes,
+            restored_at,
+        };
+        let is_canonical = trailer.needed_release() <= Some(lowest_release);
         if is_canonical { Ok(trailer) } else { Err(LayoutError::Unreadable("lowest release")) }
     }
 

@@ -235,7 +235,7 @@ impl Layout {
 
     pub(super) fn with_trailer(spec: LayoutSpec, mut trailer: Option<Trailer>) -> Result<Self, LayoutError> {
         if let Some(trailer) = &mut trailer
-            && let Some(needed) = trailer.release_for_indexes()
+            && let Some(needed) = trailer.needed_release()
         {
             trailer.lowest_release = trailer.lowest_release.max(needed);
         }

@@ -19,6 +19,8 @@ impl Release {
     pub(crate) const ENCRYPTION: Self = Self(0, 9);
     /// The first release that applies a Redis write with an ID.
     pub(crate) const WRITE_IDS: Self = Self(0, 9);
+    /// The first release that reads a layout with the time of a restore from another cluster.
+    pub(crate) const RESTORE_TIMES: Self = Self(0, 9);
 
     /// Returns the release of this build.
     pub(crate) fn current() -> Self {

@@ -13,7 +13,7 @@ use super::changes::change;
 use super::changes::fleet::{FleetState, LossScope};
 use super::{ChainView, Index, Layout, LayoutError, LayoutSpec, Member, Release};
 use crate::protocol::index::IndexVersion;
-use crate::protocol::types::StoreId;
+use crate::protocol::types::{StoreId, Wall};
 
 /// The part of a layout that is not in its [`LayoutSpec`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,6 +26,8 @@ pub(super) struct Trailer {
     /// Present if a loss has closed only a part of a fleet's stores.
     pub(super) loss_scope: Option<LossScope>,
     pub(super) indexes: Vec<Index>,
+    /// The time of the last restore of another cluster's linearizable bucket into this one.
+    pub(super) restored_at: Option<Wall>,
 }
 
 impl Trailer {
@@ -37,12 +39,14 @@ impl Trailer {
             fleet: None,
             loss_scope: None,
             indexes: Vec::new(),
+            restored_at: None,
         }
     }
 
-    /// Returns the oldest release that can maintain all the indexes.
-    pub(super) fn release_for_indexes(&self) -> Option<Release> {
-        self.indexes.iter().any(|index| index.version != IndexVersion::V1).then_some(Release::INDEX_VERSION_2)
+    /// Returns the oldest release that can maintain all the indexes, and the versions after a restore.
+    pub(super) fn needed_release(&self) -> Option<Release> {
+        let has_new_index = self.indexes.iter().any(|index| index.version != IndexVersion::V1);
+        has_new_index.then_some(Release::INDEX_VERSION_2).max(self.restored_at.map(|_| Release::RESTORE_TIMES))
     }
 }
 
@@ -50,6 +54,34 @@ impl Layout {
     /// Returns the release that every member runs at least, if the layout records it.
     pub(crate) fn lowest_release(&self) -> Option<Release> {
         self.trailer().map(|trailer| trailer.lowest_release)
+    }
+
+    /// Returns the time of the last restore of another cluster's linearizable bucket. It raises all later versions.
+    pub(crate) fn restored_at(&self) -> Option<Wall> {
+        self.trailer()?.restored_at
+    }
+
+    /// Builds the successor that records a restore at `time`, unless this layout has that or a later one.
+    pub(crate) fn record_restore(&self, time: Wall) -> Result<Option<Self>, LayoutError> {
+        if self.restored_at() >= Some(time) {
+            return Ok(None);
+        }
+        let trailer = Trailer { restored_at: Some(time), ..self.trailer().cloned().unwrap_or_else(Trailer::new) };
+        Self::with_trailer(self.next_spec(), Some(trailer)).map(Some)
+    }
+
+    /// Returns whether the layouts agree on what the trailer has for buckets.
+    pub(super) fn has_bucket_trailer_of(&self, other: &Self) -> bool {
+        self.indexes() == other.indexes() && self.restored_at() == other.restored_at()
+    }
+
+    /// Returns this layout with the indexes and the restore time of `other`.
+    pub(super) fn with_bucket_trailer_of(self, other: &Self) -> Result<Self, LayoutError> {
+        if self.has_bucket_trailer_of(other) {
+            return Ok(self);
+        }
+        let own = self.trailer().cloned().unwrap_or_else(Trailer::new);
+        self.with_new_trailer(Trailer { indexes: other.indexes().to_vec(), restored_at: other.restored_at(), ..own })
     }
 
     /// Returns whether the layout keeps this member from voting.

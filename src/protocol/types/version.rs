@@ -36,8 +36,16 @@ impl Version {
     ///
     /// The lost cluster may have reached any GC epoch, so only time can order the two. Ballots rise across GC, but not
     /// across a purge, so each generation of the bucket adds the greatest difference between two clocks.
-    pub(crate) fn floor_after_restore(ballot: Stamp, generation: u64, max_clock_drift: Duration) -> u64 {
-        ballot.0 + Stamp::at(Wall(generation * max_clock_drift.as_millis() as u64)).0
+    ///
+    /// If the lost cluster was itself restored, its versions were ahead of the clock in that way. A backup's restore
+    /// therefore adds its own time, `restored_at`, and so gains the whole life of the lost cluster.
+    pub(crate) fn floor_after_restore(
+        ballot: Stamp,
+        generation: u64,
+        max_clock_drift: Duration,
+        restored_at: Wall,
+    ) -> u64 {
+        ballot.0 + Stamp::at(Wall(restored_at.0 + generation * max_clock_drift.as_millis() as u64)).0
     }
 
     /// Returns the version as a number.

@@ -364,6 +364,22 @@ pub(super) const TABLE: &[Endpoint] = &[
         ..POST
     },
     Endpoint {
+        path: "/admin/backups/restores",
+        id: "recordRestore",
+        description: "Raise all later fencing tokens above those that another cluster has issued",
+        answers: &[Success { status: 204, description: "the members that are up issue the higher tokens", ..ok(&[]) }],
+        problems: &[&[
+            of(ErrorCode::NotServing),
+            of(ErrorCode::NotYet),
+            of(ErrorCode::ClockDrift),
+            of(ErrorCode::LayoutRefused),
+            of(ErrorCode::LayoutConflict),
+            of(ErrorCode::Undecided),
+        ]],
+        serve: Some(|call| Box::pin(backups::record_restore(call))),
+        ..POST
+    },
+    Endpoint {
         path: "/admin/backups/pages/{bucket}",
         id: "restorePages",
         description: "Store pages of a large collection from a backup. Also needs the write right on the bucket",

@@ -8,7 +8,6 @@ use http::{Response, StatusCode};
 use super::body;
 use super::problem::Problem;
 use super::route_table::{Call, Reply, accepted, json, typed_response};
-use super::uri::percent_decode;
 use crate::kv::admin::backups::{BackupAdmin, CompletionDocument, MAX_READ_BYTES};
 use crate::kv::wire::date;
 use crate::platform::security::tokens::Right;
@@ -19,11 +18,6 @@ const MAX_PAGES_BYTES: usize = 21 << 20;
 
 fn admin<'a>(call: &Call<'a>) -> Result<&'a dyn BackupAdmin, Problem> {
     call.api.backups.as_deref().ok_or_else(|| Problem::not_implemented("a backup through this listener"))
-}
-
-fn segment(call: &Call<'_>, name: &str) -> Result<String, Problem> {
-    let decoded = percent_decode(call.path_param(name)).and_then(|bytes| String::from_utf8(bytes.to_vec()).ok());
-    decoded.ok_or_else(|| Problem::bad_parameter(format!("the {name} in the path is not percent-encoded UTF-8")))
 }
 
 fn number(call: &Call<'_>, name: &str, default: u64, max: u64) -> Result<u64, Problem> {
@@ -40,8 +34,8 @@ pub(super) async fn begin(call: Call<'_>) -> Result<Reply, Problem> {
 pub(super) async fn part(call: Call<'_>) -> Result<Reply, Problem> {
     call.caller.require_on_all_buckets(Right::Read)?;
     let admin = admin(&call)?;
-    let id = segment(&call, "id")?;
-    let member = segment(&call, "member")?;
+    let id = call.decoded_param("id")?;
+    let member = call.decoded_param("member")?;
     drop(call);
     json(&admin.part(&id, &member).await?)
 }
@@ -49,9 +43,9 @@ pub(super) async fn part(call: Call<'_>) -> Result<Reply, Problem> {
 pub(super) async fn read(call: Call<'_>) -> Result<Reply, Problem> {
     call.caller.require_on_all_buckets(Right::Read)?;
     call.api.responses.check_not_full()?;
-    let id = segment(&call, "id")?;
-    let member = segment(&call, "member")?;
-    let file = segment(&call, "file")?;
+    let id = call.decoded_param("id")?;
+    let member = call.decoded_param("member")?;
+    let file = call.decoded_param("file")?;
     let offset = number(&call, "offset", 0, i64::MAX as u64)?;
     let length = number(&call, "length", MAX_READ_BYTES, MAX_READ_BYTES)?;
     let admin = admin(&call)?;
@@ -64,6 +58,13 @@ pub(super) async fn record_completion(call: Call<'_>) -> Result<Reply, Problem> 
     let CompletionDocument { began } = call.json_body().await?;
     let invalid = || Problem::bad_parameter("began must be a time such as 2030-01-01T00:00:00Z");
     admin.record_completion(date::parse_rfc3339(&began).ok_or_else(invalid)?).await;
+    Ok(no_content())
+}
+
+pub(super) async fn record_restore(call: Call<'_>) -> Result<Reply, Problem> {
+    let admin = admin(&call)?;
+    drop(call);
+    admin.record_restore().await?;
     Ok(no_content())
 }
 

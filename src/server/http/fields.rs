@@ -171,8 +171,9 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
     field(
         "complete",
         BOOLEAN,
-        "add `complete`, `cluster` and `time_ms` to a page of changes; every page since the first needs it",
+        "add `complete`, `transactions`, `cluster` and `time_ms` to a page of changes; every page since the first needs it",
     ),
+    field("pause", BOOLEAN, "with `complete`, make the bucket's transactions wait while the page is read"),
     field(
         "wait",
         ValueFormat::Pattern("^([0-9]{1,5}ms|([12]?[0-9]{1,2}|300)s|[0-5]m)$"),
@@ -278,7 +279,7 @@ pub(super) const DELETE_KEYS: &[&str] = &[
 ];
 /// Parameters of change feeds.
 pub(super) const CHANGES: &[&str] =
-    &["prefix", "prefix_b64", "limit", "cursor", "values", "complete", "wait", "timeout", "explain"];
+    &["prefix", "prefix_b64", "limit", "cursor", "values", "complete", "pause", "wait", "timeout", "explain"];
 /// Parameters that apply to every operation of a batch.
 pub(super) const BATCH: &[&str] = &["consistency", "r", "w", "sloppy", "durable", "timeout", "explain"];
 

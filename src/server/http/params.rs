@@ -212,6 +212,7 @@ impl<'a> Query<'a> {
         let options = ChangeOptions {
             cursor: self.get("cursor").map(ChangeCursor::new),
             complete: self.flag("complete")?,
+            pause: self.flag("pause")?,
             prefix: self.prefix()?,
             limit: self.limit(MAX_PAGE_KEYS as u64)?.map_or(default.limit, |limit| limit as usize),
             values: self.flag("values")?,

@@ -4,6 +4,7 @@ mod archives;
 mod contents;
 mod damage;
 mod faults;
+mod fencing;
 mod mock_s3;
 mod restore;
 mod round_trip;

@@ -57,9 +57,6 @@ async fn restore_undoes_a_purge_and_changes_existing_keys_only_if_told() {
         assert!(cluster.export("redis0") == list);
     }
 
-    let notes = stderr(&succeed(restore("--bucket redis0 --skip-existing")));
-    assert!(!notes.contains("fencing tokens"), "versions keep rising in the same cluster: {notes}");
-
     cluster.run("bucket set tight max_value=3");
     let refused = fail(restore("--bucket carts --into tight"), 1, "2 keys were rejected");
     assert!(refused.contains("key eu/ben: the value is 4 bytes"), "{refused}");

@@ -147,8 +147,7 @@ pub(super) async fn five_nodes_into_three(store: &Store) {
     succeed(offline);
 
     let new = Cluster::new(3, &root.path().join("new")).start().await;
-    let notes = crate::support::process::stderr(&succeed(new.backup(store, "restore --name busy")));
-    assert!(notes.contains("bank gets new versions in this cluster, so its fencing tokens can be lower"), "{notes}");
+    succeed(new.backup(store, "restore --name busy"));
     for (bucket, expected) in STORED.iter().zip(expected) {
         assert_eq!(new.export(bucket), expected, "{bucket}");
     }

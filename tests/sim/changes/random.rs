@@ -140,8 +140,13 @@ impl Run {
 }
 
 /// Runs one seed. `beside` runs until the time that it is given, at which the faults end.
-pub(super) fn run(seed: u64, coverage: &mut Coverage, beside: impl AsyncFnOnce(&Run, u64)) -> Result<(), String> {
-    let (scenario, mode) = (SCENARIOS[seed as usize % 4], MODES[seed as usize % 5]);
+pub(super) fn run(
+    seed: u64,
+    mode: &'static str,
+    coverage: &mut Coverage,
+    beside: impl AsyncFnOnce(&Run, u64),
+) -> Result<(), String> {
+    let scenario = SCENARIOS[seed as usize % 4];
     let mut options = Options::with(scenario, seed, LENGTH);
     // These can go undetected for a moment, which is a stated limit of I-ACK. Churn rolls back one node at a time.
     options.profile.kinds.retain(|kind| ![SimFaultKind::RollBack, SimFaultKind::Copy].contains(kind));
@@ -201,6 +206,10 @@ pub(super) fn run(seed: u64, coverage: &mut Coverage, beside: impl AsyncFnOnce(&
     })
 }
 
+pub(super) const fn mode_of(seed: u64) -> &'static str {
+    MODES[seed as usize % MODES.len()]
+}
+
 pub(super) fn seeds(first: u64) -> std::ops::Range<u64> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let first = number("QUORATE_SEED").unwrap_or(first);
@@ -210,8 +219,9 @@ pub(super) fn seeds(first: u64) -> std::ops::Range<u64> {
 #[test]
 fn no_seed_leaves_a_mirror_different() {
     let mut coverage = Coverage::default();
-    let failures: Vec<_> =
-        seeds(1).filter_map(|seed| Some((seed, run(seed, &mut coverage, async |_, _| {}).err()?))).collect();
+    let failures: Vec<_> = seeds(1)
+        .filter_map(|seed| Some((seed, run(seed, mode_of(seed), &mut coverage, async |_, _| {}).err()?)))
+        .collect();
     eprintln!("{coverage:?}");
     assert!(failures.is_empty(), "replay with QUORATE_SEED=n QUORATE_SEEDS=1: {failures:#?}");
     assert!(coverage.writes > 0 && coverage.events > 0, "{coverage:?}");

@@ -172,6 +172,24 @@ impl Archived<'_> {
         }
     }
 
+    /// Widens a period to the purges that no point separates from it, which `--only-deleted` may take for inside.
+    async fn with_unplaced_purges(&self, from: Wall, to: Wall) -> (Wall, Wall) {
+        let purges = self.purges.borrow().clone();
+        let mut widened = (from, to);
+        for purge in purges {
+            let segments = self.archive.segments().await.unwrap();
+            let points: Vec<_> = segments.iter().filter_map(|segment| Some((segment.covers?, segment.ends))).collect();
+            let ended = purge.acknowledged.unwrap_or(self.now());
+            if !points.iter().any(|(covers, ends)| ended <= *covers && *ends <= from) {
+                widened.0 = widened.0.min(purge.began);
+            }
+            if !points.iter().any(|(covers, _)| to < *covers && *covers <= purge.began) {
+                widened.1 = widened.1.max(ended);
+            }
+        }
+        widened
+    }
+
     async fn check_undos(&self) -> String {
         let first = self.now();
         loop {
@@ -181,6 +199,8 @@ impl Archived<'_> {
             let to = began.min(from + up_to(self.run.entropy, 6 * SECOND));
             let only_deleted = self.run.entropy.chance(0.5);
 
+            let checked_period = if only_deleted { self.with_unplaced_purges(from, to).await } else { (from, to) };
+
             let undo = async |kv: Arc<dyn Kv>, node: Node| {
                 let options = UndoOptions { from, to, only_deleted, generation: node.bucket(&bucket())?.generation };
                 let storage = MemoryStorage::ephemeral(Arc::new(Entropy::seeded(0)));
@@ -188,6 +208,7 @@ impl Archived<'_> {
                 Ok(self.archive.undo(&*kv, options, &storage, &self.env).await.ok().map(|writes| (options, writes)))
             };
             let Ok(Some((options, writes))) = self.send(undo).await else { continue };
+            let options = UndoOptions { from: checked_period.0, to: checked_period.1, ..options };
 
             for (key, values) in writes {
                 let key = std::str::from_utf8(key.as_bytes()).unwrap();

@@ -13,7 +13,7 @@ use super::segment::{self, Header, if_intact};
 use super::{ArchiveError, Catalog, Chain, Omitted};
 use crate::cli::backup::{BackupError, Repository};
 use crate::kv::admin::archives::Stall;
-use crate::kv::{ChangeCursor, ChangeOptions, ChangePage, Coverage, ErrorReason, Kv, MAX_PAGE_KEYS};
+use crate::kv::{ChangeCursor, ChangeOptions, ChangePage, Coverage, ErrorReason, Kv, MAX_PAGE_KEYS, Transactions};
 use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
 use crate::protocol::types::{Bucket, Mono, Wall};
@@ -27,7 +27,7 @@ const MAX_SILENCE: Duration = Duration::from_secs(30);
 const BUSY_CHANGES: usize = 500;
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(2);
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A store that keeps losing segments causes at most one scan in this many intervals.
+/// A store that keeps losing segments, or a cluster of two releases, causes at most one scan in this many intervals.
 const RESCAN_INTERVALS: u32 = 10;
 /// Audits are one interval apart for each page of their listing, and within these bounds.
 const MIN_AUDIT_INTERVALS: usize = 6;
@@ -166,7 +166,9 @@ impl Follower {
     }
 
     async fn extend_all(&mut self, kv: &dyn Kv, bucket: &serde_json::Value) -> Result<(), BackupError> {
-        if self.chains.len() < 2 && self.chains.iter().all(|chain| chain.needs_successor(self.options.keep)) {
+        let least_age = self.options.interval.saturating_mul(RESCAN_INTERVALS);
+        if self.chains.len() < 2 && self.chains.iter().all(|chain| chain.needs_successor(self.options.keep, least_age))
+        {
             self.open_chain(kv).await?;
         }
 
@@ -191,12 +193,18 @@ impl Follower {
         result
     }
 
-    async fn fetch(&mut self, kv: &dyn Kv, cursor: Option<ChangeCursor>) -> Result<TimedPage, BackupError> {
+    async fn fetch(
+        &mut self,
+        kv: &dyn Kv,
+        cursor: Option<ChangeCursor>,
+        pause: bool,
+    ) -> Result<TimedPage, BackupError> {
         let options = ChangeOptions {
             cursor,
             limit: MAX_PAGE_KEYS,
             values: true,
             complete: true,
+            pause,
             timeout: PAGE_TIMEOUT,
             ..ChangeOptions::default()
         };
@@ -227,7 +235,7 @@ impl Follower {
     /// Continues the stored chains when the follower starts, and otherwise begins a new one.
     async fn open_chain(&mut self, kv: &dyn Kv) -> Result<(), BackupError> {
         let TimedPage { coverage: Coverage { cluster, .. }, received, .. } =
-            self.fetch(kv, Some(ChangeCursor::now())).await?;
+            self.fetch(kv, Some(ChangeCursor::now()), false).await?;
         let mut archive = match self.archive.take_if(|archive| archive.cluster == cluster) {
             Some(archive) => archive,
             None => {
@@ -270,8 +278,8 @@ impl Follower {
 
     /// Returns the newest chain with a point, and a later one without. Fails if the archive has another prefix.
     async fn resume(&mut self, catalog: &Catalog) -> Result<Vec<OpenChain>, BackupError> {
-        let with_point = catalog.chains.iter().rfind(|chain| chain.head().covers.is_some());
-        let scanning = catalog.chains.last().filter(|chain| chain.head().covers.is_none());
+        let with_point = catalog.chains.iter().rfind(|chain| chain.points().next().is_some());
+        let scanning = catalog.chains.last().filter(|chain| chain.points().next().is_none());
         let mut candidates: Vec<(&Chain, Option<Header>)> = Vec::new();
         for chain in with_point.into_iter().chain(scanning) {
             candidates.push((chain, if_intact(chain.newest_header(&self.repository).await)?));
@@ -303,7 +311,7 @@ impl Follower {
             let mut open =
                 OpenChain { header: Some(header), ..OpenChain::new(chain.name.clone(), self.env.clock.now()) };
             lineage.into_iter().for_each(|segment| open.add_stored(segment, chain.segments[&segment]));
-            self.newest_point = self.newest_point.max(open.covers);
+            self.newest_point = self.newest_point.max(open.stored_covers());
             resumed.push(open);
         }
         Ok(resumed)
@@ -329,7 +337,8 @@ impl Follower {
             self.store(chain).await?;
         }
 
-        let fetched = self.fetch(kv, chain.header.as_ref().map(|header| header.cursor.clone())).await;
+        let pauses = std::mem::take(&mut chain.wants_pause);
+        let fetched = self.fetch(kv, chain.header.as_ref().map(|header| header.cursor.clone()), pauses).await;
         let end = match &fetched {
             Err(BackupError::Cluster(error)) if error.reason() == Some(ErrorReason::CursorExpired) => {
                 error.detail.split(';').next()
@@ -341,7 +350,9 @@ impl Follower {
         // Keep the last moment before a change or an outage as a point, because a user will ask for it.
         let is_quiet = |fetched: &TimedPage| fetched.page.changes.is_empty() && fetched.coverage.complete;
         let ends_period = fetched.as_ref().map_or(true, |fetched| chain.rows.is_empty() && !is_quiet(fetched));
-        if (end.is_some() || ends_period) && chain.covers > chain.stored_covers() {
+        // Rows that are in no point still have the last values before a purge.
+        let has_last_rows = end.is_some() && chain.first_point.is_some() && !chain.rows.is_empty();
+        if (end.is_some() || ends_period) && chain.covers > chain.stored_covers() || has_last_rows {
             self.store(chain).await?;
         }
         if let Some(cause) = end {
@@ -359,7 +370,7 @@ impl Follower {
                 self.notes
                     .push(format!("cannot archive {key}, a Redis collection above max_value; only a backup has it"));
             }
-            segment::append_row(&mut chain.rows, change);
+            segment::append_row(&mut chain.rows, change, segment::has_timed_dots(bucket));
         }
         chain.header = Some(Header {
             cursor: page.cursor,
@@ -367,11 +378,19 @@ impl Follower {
             bucket: bucket.clone(),
             keep_ms: Some(self.options.keep.as_millis() as u64),
             omitted,
+            transactions: coverage.transactions,
         });
         chain.ends = chain.ends.max(received);
+
+        // A segment that may end within a transaction is no point.
+        let is_partial = coverage.transactions == Some(Transactions::Partial);
+        let is_point = coverage.complete && !is_partial;
+        let is_point_due = chain.stored_covers().is_none_or(|covers| covers + self.options.interval <= received);
+        if is_point || is_partial {
+            chain.covers = is_point.then_some(requested);
+        }
         chain.stall = if coverage.complete {
-            chain.covers = Some(requested);
-            None
+            (is_partial && is_point_due).then_some(Stall::Transactions)
         } else if !page.more {
             // A majority has responded with all that it may report.
             Some(Stall::LayoutChange)
@@ -381,13 +400,12 @@ impl Follower {
             Some(Stall::Backlog)
         };
 
-        let has_news =
-            !chain.rows.is_empty() || has_new_settings || chain.stored_covers().is_none() && coverage.complete;
+        let has_news = !chain.rows.is_empty() || has_new_settings || chain.stored_covers().is_none() && is_point;
         let has_caught_up = coverage.complete || !page.more;
-        let can_wait = is_busy && chain.stored_covers().is_some_and(|covers| received < covers + self.options.interval);
+        let can_wait = is_partial || is_busy && !is_point_due;
         let silence = self.options.interval.saturating_mul(SILENT_INTERVALS).min(MAX_SILENCE);
         if (has_news && has_caught_up && !can_wait)
-            || (self.is_finishing && coverage.complete)
+            || (self.is_finishing && is_point)
             || chain.rows.len() >= self.segment_bytes
             || chain.head().is_none_or(|head| head.ends + silence <= chain.ends)
         {
@@ -398,7 +416,12 @@ impl Follower {
             }
         }
 
-        if has_caught_up {
+        if coverage.complete && is_partial {
+            // This page has taken the backlog, so a pause for the very next one is short.
+            chain.wants_pause = !pauses && (is_point_due || self.is_finishing);
+            let delay = if chain.wants_pause { Duration::ZERO } else { self.options.interval / 10 };
+            chain.due = self.env.clock.now() + delay;
+        } else if has_caught_up {
             let pause = if is_busy { self.options.interval / 10 } else { self.options.interval };
             chain.due = (chain.due + pause).max(self.env.clock.now());
         }

@@ -44,19 +44,53 @@ pub(crate) enum EventKind {
     Purged,
 }
 
+/// The end of a value's life. A greater one is later.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Expiry {
+    At(Wall),
+    Never,
+}
+
+impl From<Option<Wall>> for Expiry {
+    fn from(expires_at: Option<Wall>) -> Self {
+        expires_at.map_or(Self::Never, Self::At)
+    }
+}
+
+impl From<Expiry> for Option<Wall> {
+    fn from(expiry: Expiry) -> Self {
+        if let Expiry::At(at) = expiry { Some(at) } else { None }
+    }
+}
+
 /// A change that the archive has seen. It stands for all since the previous one.
 #[derive(Clone, Debug)]
 pub(crate) struct Event {
     pub(crate) kind: EventKind,
     /// The time of the last of those changes.
     pub(crate) time: Period,
-    /// The time before which there was none of them.
+    /// The time of the last that was no touch, if there was one.
+    pub(super) value_time: Option<Period>,
+    /// The time before which there was none of them. It is zero for the state at a timeline's first point.
     pub(crate) unchanged_until: Wall,
     /// The key of its row in the temporary store. Values stay there, because a key can have many.
     row: Option<Bytes>,
 }
 
 impl Event {
+    pub(super) fn at(self, time: Period) -> Self {
+        Self { time, ..self }
+    }
+
+    /// Returns the expiry that the last of the changes has set, if that was a touch.
+    pub(super) fn touch(&self) -> Option<Expiry> {
+        self.expiry().filter(|_| self.value_time != Some(self.time))
+    }
+
+    pub(super) fn expiry(&self) -> Option<Expiry> {
+        if let EventKind::Written(expires_at) = self.kind { Some(expires_at.into()) } else { None }
+    }
+
     pub(super) fn has_value_at(&self, time: Wall) -> bool {
         matches!(self.kind, EventKind::Written(expires_at) if expires_at.is_none_or(|at| at > time))
     }
@@ -76,7 +110,13 @@ impl<'a> KeyHistory<'a> {
     }
 
     pub(super) fn add_purge(&mut self, time: Period) {
-        self.events.push(Event { kind: EventKind::Purged, time, unchanged_until: time.from, row: None });
+        self.events.push(Event {
+            kind: EventKind::Purged,
+            time,
+            value_time: Some(time),
+            unchanged_until: time.from,
+            row: None,
+        });
         self.newest = KeyState::absent(self.newest.key.clone());
     }
 
@@ -88,7 +128,8 @@ impl<'a> KeyHistory<'a> {
 
         let last_expiry = state.values.iter().try_fold(Wall(0), |last, (_, at)| Some(last.max((*at)?)));
         let kind = if state.values.is_empty() { EventKind::Deleted } else { EventKind::Written(last_expiry) };
-        self.events.push(Event { kind, time, unchanged_until: period.from, row });
+        let value_time = time_of_values(&self.newest, &state, period, time);
+        self.events.push(Event { kind, time, value_time, unchanged_until: period.from, row });
         self.newest = state;
     }
 
@@ -111,6 +152,30 @@ impl<'a> KeyHistory<'a> {
         let Some(stored) = event.and_then(|event| event.row.as_ref()) else { return Ok(None) };
         self.storage.get(ROWS, stored)?.ok_or_else(changed_row_error).map(Some)
     }
+}
+
+/// Returns when the values changed, given that the last change in `period` was at `time`. Returns `None` for mere touches.
+fn time_of_values(before: &KeyState, after: &KeyState, period: Period, time: Period) -> Option<Period> {
+    // A touch leaves out the siblings that have expired.
+    let has_same_contents = [period.from, time.from].into_iter().any(|at| {
+        let mut lasting = before.clone();
+        lasting.remove_expired(at);
+        lasting.has_contents_of(after)
+    });
+    let is_same_write = match before.assigned.zip(after.assigned) {
+        Some((earlier, later)) => later <= earlier,
+        // Nothing tells a touch from a write of the same value with another expiry.
+        None => before.values != after.values,
+    };
+    if has_same_contents && is_same_write {
+        return None;
+    }
+
+    let is_touched_write = |assigned: &Wall| before.assigned < Some(*assigned) && Some(*assigned) < after.written;
+    // An earlier row may only lack the time.
+    let is_comparable = before.assigned.is_some() || before.written < after.assigned;
+    let assigned = after.assigned.filter(|assigned| is_comparable && is_touched_write(assigned));
+    Some(assigned.map_or(time, |assigned| period.narrowed_to(assigned)))
 }
 
 /// Returns when `before` became `after`, which was read at the end of `period`. Returns `None` if the row only repeats the

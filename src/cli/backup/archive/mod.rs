@@ -33,4 +33,4 @@ pub(crate) use replay::{Replay, verify};
 pub(crate) use row::KeyState;
 pub(crate) use segment::Header;
 pub(crate) use timeline::Timeline;
-pub(crate) use undo::{KeyPlan, Undo, UnplacedPurge, Verdict};
+pub(crate) use undo::{KeyPlan, Refusal, Undo, Verdict};

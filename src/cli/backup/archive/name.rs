@@ -34,7 +34,8 @@ pub(crate) struct SegmentName {
     /// Random, so that no follower overwrites a segment.
     pub(super) id: u64,
     pub(super) parent: u64,
-    /// The time at which the last complete page was requested. `None` until there is one, and the segment is a point.
+    /// The time at which the last complete page was requested. `None` unless the segment is a point, which
+    /// needs such a page, and only whole transactions.
     pub(super) covers: Option<Wall>,
     /// The time at which the last page was received.
     pub(super) ends: Wall,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::name::{ChainName, SegmentName};
 use super::segment::Header;
+use crate::kv::Transactions;
 use crate::kv::admin::archives::Stall;
 use crate::protocol::types::{Mono, Wall};
 
@@ -29,6 +30,8 @@ pub(super) struct OpenChain {
     pub(super) due: Mono,
     /// The reason that the last page was not complete.
     pub(super) stall: Option<Stall>,
+    /// Whether the bucket's transactions should wait during the next page.
+    pub(super) wants_pause: bool,
 }
 
 impl OpenChain {
@@ -45,6 +48,7 @@ impl OpenChain {
             change_bytes: 0,
             due,
             stall: None,
+            wants_pause: false,
         }
     }
 
@@ -64,17 +68,21 @@ impl OpenChain {
         self.lineage.last().map(|(segment, _)| *segment)
     }
 
+    /// Returns the `covers` of the newest stored point.
     pub(super) fn stored_covers(&self) -> Option<Wall> {
-        self.head()?.covers
+        self.lineage.iter().rev().find_map(|(segment, _)| segment.covers)
     }
 
     /// Returns whether a new scan is due: to shorten restores, so that old rows can be pruned, or to find the large
-    /// collections that release 0.7.0 omitted without a record.
-    pub(super) fn needs_successor(&self, keep: Duration) -> bool {
+    /// collections that release 0.7.0 omitted without a record. After `least_age`, so is one that checks transactions.
+    pub(super) fn needs_successor(&self, keep: Duration, least_age: Duration) -> bool {
+        // Only a node that could check another chain reports this.
+        let is_unchecked = self.header.as_ref().and_then(|header| header.transactions) == Some(Transactions::Unchecked);
+        let max_age = if is_unchecked { least_age.min(keep) } else { keep };
         let may_omit =
             |header: &Header| header.omitted.is_none() && header.bucket["settings"]["mode"] == "linearizable";
         self.change_bytes > self.scan_bytes.max(MIN_CHAIN_BYTES)
             || self.header.as_ref().is_some_and(may_omit)
-            || self.first_point.is_some_and(|first| first + keep < self.ends)
+            || self.first_point.is_some_and(|first| first + max_age < self.ends)
     }
 }

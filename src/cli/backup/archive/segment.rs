@@ -15,7 +15,7 @@ use super::{ArchiveError, Omitted};
 use crate::cli::backup::repository::read_object;
 use crate::cli::backup::{BackupError, Repository};
 use crate::cli::export_format::{ExportedKey, ExportedSettings};
-use crate::kv::{Change, ChangeCursor};
+use crate::kv::{Change, ChangeCursor, Transactions};
 use crate::protocol::types::Key;
 
 const MAGIC: &[u8] = b"quorate archive\n";
@@ -37,23 +37,43 @@ pub(crate) struct Header {
     /// The keys that the chain lacks up to here. Unknown in a chain that release 0.7.0 has extended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) omitted: Option<Omitted>,
+    /// The state of the bucket's transactions after the rows. Releases before 0.9.0 do not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) transactions: Option<Transactions>,
 }
 
-pub(super) fn append_row(rows: &mut Vec<u8>, change: Change) {
+impl Header {
+    pub(crate) fn transactions(&self) -> Transactions {
+        self.transactions.unwrap_or_else(|| self.unrecorded_transactions())
+    }
+
+    /// Returns what must be assumed of transactions if a release before 0.9.0 has served or stored a page.
+    pub(super) fn unrecorded_transactions(&self) -> Transactions {
+        if self.bucket["settings"]["mode"] == "linearizable" { Transactions::Unchecked } else { Transactions::None }
+    }
+}
+
+/// Returns whether the dots of a bucket with this description are the times of its values, which a touch keeps.
+pub(super) fn has_timed_dots(bucket: &serde_json::Value) -> bool {
+    matches!(bucket["settings"]["mode"].as_str(), Some("siblings" | "lww"))
+}
+
+pub(super) fn append_row(rows: &mut Vec<u8>, change: Change, has_timed_dots: bool) {
     let siblings = change.values.unwrap_or_default();
     let row = Row {
         etag: change.etag.map(|etag| etag.to_string()),
         written_ms: siblings.iter().map(|sibling| sibling.written_at).max().or(change.deleted_at).map(|at| at.0),
+        assigned_ms: siblings.iter().map(|sibling| sibling.dot.stamp.wall().0).max().filter(|_| has_timed_dots),
         export: ExportedKey::new(&change.key, siblings, ExportedSettings::default()),
     };
     append_line(rows, &row);
 }
 
 /// Returns the key and line that a segment would have for a change.
-pub(super) fn row_of(change: Change) -> (Key, Bytes) {
+pub(super) fn row_of(change: Change, has_timed_dots: bool) -> (Key, Bytes) {
     let key = change.key.clone();
     let mut line = Vec::new();
-    append_row(&mut line, change);
+    append_row(&mut line, change, has_timed_dots);
     (key, line.into())
 }
 

@@ -117,13 +117,14 @@ fn every_changed_byte_and_another_name_are_detected() {
     let path = chain.name.path_of(&chain.head());
     assert_eq!(name::parse(&path), Some((chain.name.clone(), chain.head())));
     let mut rows = Vec::new();
-    segment::append_row(&mut rows, Change::deleted(Key::new("k").unwrap()));
+    segment::append_row(&mut rows, Change::deleted(Key::new("k").unwrap()), true);
     let header = Header {
         cursor: ChangeCursor::new("c"),
         prefix: String::new(),
         bucket: serde_json::Value::Null,
         keep_ms: None,
         omitted: None,
+        transactions: None,
     };
     let bytes = segment::encode(&path, &header, &rows);
     let is_damaged =
@@ -153,6 +154,7 @@ fn version_1_stays_readable() {
         values: vec![("v".into(), None)],
         etag: Some("e".into()),
         written: Some(Wall(5)),
+        assigned: None,
     };
     assert_eq!(states, [written, KeyState::absent(Key::new("k2").unwrap())]);
 }

@@ -16,7 +16,7 @@ use super::row::{KeyState, ROWS, changed_row_error};
 use super::segment::{self, Header};
 use super::{ArchiveError, Catalog, Point};
 use crate::cli::backup::{BackupError, Meter, Repository};
-use crate::kv::{ChangeOptions, ChangePage, Error, ErrorReason, MAX_PAGE_KEYS};
+use crate::kv::{ChangeOptions, ChangePage, Error, ErrorReason, MAX_PAGE_KEYS, Transactions};
 use crate::platform::env::Clock;
 use crate::platform::storage::{Batch, Durability, Storage, StorageError};
 use crate::protocol::types::{Key, Wall};
@@ -40,6 +40,14 @@ struct Position<'a> {
     header: Header,
 }
 
+/// A point, or the end of the feed, at which an undo of whole transactions begins or ends.
+#[derive(Clone, Copy)]
+pub(super) struct Boundary {
+    /// The `unchanged_until` of the events just after it.
+    pub(super) covers: Wall,
+    pub(super) transactions: Transactions,
+}
+
 pub(crate) struct Timeline<'a> {
     repository: &'a Repository,
     storage: &'a dyn Storage,
@@ -51,6 +59,13 @@ pub(crate) struct Timeline<'a> {
     position: Option<Position<'a>>,
     /// The end of the last period in which a key may have been written and deleted without a row.
     pub(super) unrecorded_until: Wall,
+    /// The time until which the archive must be intact.
+    needed_until: Wall,
+    /// The first point, and the first that covers `needed_until`.
+    pub(super) opening: Option<Boundary>,
+    pub(super) closing: Option<Boundary>,
+    /// Whether the bucket may have had transactions.
+    pub(super) has_transactions: bool,
     /// The segment at which the archive could not be followed further.
     pub(crate) damage: Option<ArchiveError>,
 }
@@ -72,6 +87,10 @@ impl<'a> Timeline<'a> {
             contents: Vec::new(),
             position: None,
             unrecorded_until: Wall(0),
+            needed_until: Wall(0),
+            opening: None,
+            closing: None,
+            has_transactions: false,
             damage: None,
         }
     }
@@ -83,6 +102,7 @@ impl<'a> Timeline<'a> {
         start: Point<'a>,
         needed_until: Wall,
     ) -> Result<(), BackupError> {
+        self.needed_until = needed_until;
         match self.follow_points(catalog, start).await {
             Err(BackupError::Archive(damage @ (ArchiveError::Missing(_) | ArchiveError::Damaged { .. })))
                 if self.position.as_ref().is_some_and(|reached| reached.point.covers >= needed_until) =>
@@ -132,7 +152,7 @@ impl<'a> Timeline<'a> {
         let Some(header) = header else { return Ok(()) };
         let is_recorded = self.position.as_ref().is_none_or(|reached| continues(&reached.point, &point));
         self.end_contents(step, generation_of(&header), first_seen, point.ends, is_recorded);
-        self.position = Some(Position { point, header });
+        self.reach(point, header);
         Ok(())
     }
 
@@ -148,9 +168,23 @@ impl<'a> Timeline<'a> {
             self.steps[step] = Step::Changes(Period { from: point.covers, to: name.ends });
 
             point = Point { segment: *name, covers: name.covers.unwrap_or(point.covers), ends: name.ends, ..point };
-            self.position = Some(Position { point, header });
+            self.reach(point, header);
         }
         Ok(point)
+    }
+
+    fn reach(&mut self, point: Point<'a>, header: Header) {
+        // A segment that is no point has the `covers` of the one before, so it becomes no boundary.
+        self.add_boundary(Boundary { covers: point.covers, transactions: header.transactions() });
+        self.position = Some(Position { point, header });
+    }
+
+    fn add_boundary(&mut self, boundary: Boundary) {
+        self.has_transactions |= boundary.transactions != Transactions::None;
+        self.opening.get_or_insert(boundary);
+        if boundary.covers >= self.needed_until {
+            self.closing.get_or_insert(boundary);
+        }
     }
 
     /// Adds the changes since the archive's end. If the feed no longer has them, adds the bucket's contents, which are of this
@@ -163,6 +197,8 @@ impl<'a> Timeline<'a> {
     ) -> Result<(), BackupError> {
         let Some(Position { point, header }) = &self.position else { return Ok(()) };
         let covers = point.covers;
+        let has_timed_dots = segment::has_timed_dots(&header.bucket);
+        let unrecorded = header.unrecorded_transactions();
         let options = ChangeOptions { limit: MAX_PAGE_KEYS, values: true, complete: true, ..ChangeOptions::default() };
         let options = options.with_prefix(header.prefix.clone());
 
@@ -177,8 +213,8 @@ impl<'a> Timeline<'a> {
 
         let mut first_seen = clock.wall();
         loop {
-            let has_caught_up = !page.more || page.coverage.is_some_and(|coverage| coverage.complete);
-            let rows: Vec<_> = page.changes.into_iter().map(segment::row_of).collect();
+            let has_caught_up = !page.more || page.coverage.as_ref().is_some_and(|coverage| coverage.complete);
+            let rows: Vec<_> = page.changes.into_iter().map(|change| segment::row_of(change, has_timed_dots)).collect();
             if let Some(step) = scan {
                 first_seen = first_seen.min(first_write(&rows));
                 self.store(step, rows, false)?;
@@ -189,6 +225,8 @@ impl<'a> Timeline<'a> {
             }
 
             if has_caught_up {
+                let transactions = page.coverage.and_then(|coverage| coverage.transactions).unwrap_or(unrecorded);
+                self.add_boundary(Boundary { covers: Wall(u64::MAX), transactions });
                 break;
             }
             page = read_page(options.clone().with_cursor(page.cursor)).await?;

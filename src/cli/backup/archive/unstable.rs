@@ -1,6 +1,6 @@
 //! An archive in memory, for Quorate's own simulations. It is outside the compatibility promise.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +35,8 @@ pub struct Archived {
     pub ends: Wall,
     /// The values of each key. In a segment, a deleted key has none.
     pub keys: BTreeMap<Key, Vec<Value>>,
+    /// The keys whose values expire.
+    pub expiring: BTreeSet<Key>,
 }
 
 /// The arguments of [`MemoryArchive::undo`].
@@ -52,6 +54,14 @@ pub struct UndoOptions {
 
 fn entry(state: KeyState) -> (Key, Vec<Value>) {
     (state.key, state.values.into_iter().map(|(value, _)| value).collect())
+}
+
+impl Archived {
+    fn new(chain: String, covers: Option<Wall>, ends: Wall, states: Vec<KeyState>) -> Self {
+        let expiring = states.iter().filter(|state| state.values.iter().any(|(_, expires_at)| expires_at.is_some()));
+        let expiring = expiring.map(|state| state.key.clone()).collect();
+        Self { chain, covers, ends, keys: states.into_iter().map(entry).collect(), expiring }
+    }
 }
 
 impl MemoryArchive {
@@ -76,8 +86,8 @@ impl MemoryArchive {
         let catalog = Catalog::of_bucket(&self.repository, &self.bucket, None).await?;
         let point = catalog.point_before(&self.bucket, at.map_or(Moment::Latest, Moment::At))?;
         let replay = Replay { repository: &self.repository, storage, prefix: "", meter: &Meter::default() };
-        let keys = replay.contents(&point).await?.map(|state| state.map(entry)).collect::<Result<_, _>>()?;
-        Ok(Archived { chain: point.chain.name.to_string(), covers: Some(point.covers), ends: point.ends, keys })
+        let states = replay.contents(&point).await?.collect::<Result<_, _>>()?;
+        Ok(Archived::new(point.chain.name.to_string(), Some(point.covers), point.ends, states))
     }
 
     /// Returns what `undo` would write now, using an empty `storage`: the values for each key, or none for a delete.
@@ -89,14 +99,19 @@ impl MemoryArchive {
         env: &Env,
     ) -> Result<BTreeMap<Key, Vec<Value>>, Box<dyn Error>> {
         let UndoOptions { from, to, only_deleted, generation } = options;
-        let undo = Undo { period: Period { from, to }, only_deleted, accepts_gaps: false };
+        let undo = Undo {
+            period: Period { from, to },
+            only_deleted,
+            accepts_gaps: false,
+            accepts_partial_transactions: false,
+        };
         let catalog = Catalog::of_bucket(&self.repository, &self.bucket, None).await?;
         let meter = Meter::default();
         let mut timeline = Timeline::new(&self.repository, storage, b"", &meter);
         timeline.read_archive(&catalog, catalog.point_before(&self.bucket, Moment::At(from))?, to).await?;
         let read_page = async |options: ChangeOptions| kv.changes(self.bucket.clone(), options).await;
         timeline.read_feed(read_page, generation, &*env.clock).await?;
-        undo.check_purges(&timeline)?;
+        undo.check(&timeline)?;
 
         let mut writes = BTreeMap::new();
         for history in timeline.histories() {
@@ -117,8 +132,8 @@ impl MemoryArchive {
         for chain in Catalog::of_all_buckets(&self.repository).await?.chains {
             for name in chain.segments.keys() {
                 let (_, rows) = Segment::download(&self.repository, chain.name.path_of(name)).await?.decode()?;
-                let keys = rows.iter().filter_map(|(_, line)| KeyState::decode(line)).map(entry).collect();
-                all.push(Archived { chain: chain.name.to_string(), covers: name.covers, ends: name.ends, keys });
+                let states = rows.iter().filter_map(|(_, line)| KeyState::decode(line)).collect();
+                all.push(Archived::new(chain.name.to_string(), name.covers, name.ends, states));
             }
         }
         Ok(all)

@@ -70,6 +70,10 @@ const fn advice_for(error: &ArchiveError) -> (Exit, &'static str) {
             (Exit::NotFound, "`quorate backup list URL` shows the periods that can be restored")
         }
         ArchiveError::Gap { .. } => (Exit::NotFound, "add --accept-gap to use that point"),
+        ArchiveError::UncheckedTransactions => (
+            Exit::Condition,
+            "add --accept-partial-transactions, which is safe if no transaction ran at that time, or restore a backup",
+        ),
         ArchiveError::SeveralClusters(_) | ArchiveError::RepeatedTime(_) => (Exit::Usage, "choose one with --chain"),
         ArchiveError::Missing(_) | ArchiveError::Damaged { .. } => {
             (Exit::Failed, "put the original back, or choose an earlier time or another --chain")

@@ -23,6 +23,9 @@ pub(super) struct RestoreArgs {
     /// With --at, accept a restore point that is over a minute older than the time.
     #[arg(long, conflicts_with = "name")]
     pub(super) accept_gap: bool,
+    /// With --at, accept a point of a linearizable bucket from before release 0.9.0, which may split a transaction.
+    #[arg(long, conflicts_with = "name")]
+    pub(super) accept_partial_transactions: bool,
     /// The bucket to restore. Default: all.
     #[arg(long)]
     pub(super) bucket: Option<String>,

@@ -8,12 +8,13 @@ use super::progress::with_progress;
 use super::restore_args::RestoreArgs;
 use super::restore_buckets::{FailedBuckets, restore_all};
 use super::target::Target;
-use crate::cli::backup::archive::{ArchiveError, Catalog, KeyState, Moment, Replay};
+use crate::cli::backup::archive::{ArchiveError, Catalog, KeyState, Moment, Point, Replay};
 use crate::cli::backup::{BackupError, Meter, Repository};
 use crate::cli::commands::dev::ScratchDir;
 use crate::cli::commands::import::{Limits, Loader, OnExisting, Progress, Totals};
 use crate::cli::support::output::{Failure, note, warn};
 use crate::client::Client;
+use crate::kv::Transactions;
 use crate::kv::admin::BucketView;
 use crate::kv::wire::date::rfc3339;
 use crate::node::open_scratch_storage;
@@ -36,6 +37,26 @@ pub(super) async fn restore_at(
         point.check_near(time)?;
     }
     note(&format!("the restore point has {}", describe(&point)));
+
+    // `10m ago` and `latest` would mean another point in the next run, which could mix the two.
+    let restored = Box::pin(restore_point(client, repository, args, &catalog, point, into)).await;
+    restored.map_err(|failure| {
+        let next = format!("{}; to get the same point, use --at {}", failure.next, rfc3339(point.ends));
+        Failure { next, ..failure }
+    })
+}
+
+async fn restore_point(
+    client: &Client,
+    repository: &Repository,
+    args: &RestoreArgs,
+    catalog: &Catalog,
+    point: Point<'_>,
+    into: &Bucket,
+) -> Result<(), Failure> {
+    if point.header(repository).await?.transactions() == Transactions::Unchecked && !args.accept_partial_transactions {
+        return Err(ArchiveError::UncheckedTransactions.into());
+    }
     let (original, prefix) = original_at(repository, &point, &args.prefix).await?;
     let target = Target { client, original, bucket: into.clone() };
     let mut failed = FailedBuckets::new(client, args);
@@ -45,7 +66,7 @@ pub(super) async fn restore_at(
     let storage = open_scratch_storage(&scratch.path().join("rows")).map_err(BackupError::Local)?;
     let replay = Replay { repository, storage: &*storage, prefix: &prefix, meter: &Meter::default() };
     let mut states = with_progress("download", replay.meter, replay.contents(&point)).await?.peekable();
-    if let Moment::Latest = moment {
+    if let Some(Moment::Latest) = args.at {
         for (from, to) in catalog.chains.iter().rev().filter_map(|chain| catalog.interruption_before(chain)) {
             let interrupted = ArchiveError::Interrupted { from, to };
             if states.peek().is_none() {

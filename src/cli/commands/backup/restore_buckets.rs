@@ -8,10 +8,12 @@ use super::restore_args::RestoreArgs;
 use super::target::Target;
 use crate::cli::backup::archive::Point;
 use crate::cli::commands::import::Totals;
+use crate::cli::retry::insist;
 use crate::cli::support::output::{Exit, Failure, Format, note, print_json, warn};
 use crate::client::Client;
 use crate::kv::ErrorCode;
 use crate::kv::admin::BucketView;
+use crate::platform::env::Env;
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::Bucket;
 
@@ -66,6 +68,15 @@ impl<'a> FailedBuckets<'a> {
     }
 }
 
+async fn raise_fencing_tokens(client: &Client, args: &RestoreArgs) -> Result<(), Failure> {
+    let raise = async || client.record_restore().await;
+    insist(&Env::real(), args.repository.retry_for, raise, || {}).await.map_err(|error| {
+        let failure = Failure::from_read_error(&error);
+        let text = format!("cannot raise its fencing tokens above the earlier cluster's: {}", failure.text);
+        Failure::new(failure.exit, text, "check `quorate status`")
+    })
+}
+
 /// Creates each bucket, has `load` write its keys, and reports the totals. `point` is set for an archive.
 pub(super) async fn restore_all(
     args: &RestoreArgs,
@@ -77,13 +88,21 @@ pub(super) async fn restore_all(
     let mut reports = Vec::new();
     let mut rejected = 0;
     let again = if args.overwrite { "run the command again" } else { "run the command again with --skip-existing" };
+    let mut has_raised_tokens = false;
     for target in targets {
         let incomplete = |failure: Failure| Failure {
             text: format!("the restore of {} is incomplete: {}", target.bucket, failure.text),
             next: format!("{}; then {again}", failure.next),
             ..failure
         };
-        Box::pin(target.warn_of_lower_fencing_tokens()).await;
+        // This precedes the bucket's creation, so that no node can serve the bucket without knowing of it.
+        if !has_raised_tokens && Box::pin(target.has_foreign_tokens()).await {
+            if let Err(failure) = Box::pin(raise_fencing_tokens(target.client, args)).await {
+                failed.record(&target.bucket, incomplete(failure)).await?;
+                continue;
+            }
+            has_raised_tokens = true;
+        }
         // Such a bucket has no conditional write, and a response does not show what the write replaced.
         if args.skip_existing && target.original.kind == BucketKind::LastWriteWins {
             let text = format!(

@@ -77,21 +77,11 @@ impl Target<'_> {
         has_keys(self.client, &self.bucket, prefix, TIMEOUT).await
     }
 
-    /// Warns if the bucket's new versions can be lower than those that the original's locks have issued.
-    pub(super) async fn warn_of_lower_fencing_tokens(&self) {
-        if self.original.kind != BucketKind::Linearizable {
-            return;
-        }
-        let cluster = self.client.status().await.ok().and_then(|status| status.cluster);
-        if cluster.as_ref() != Some(&self.original.cluster) {
-            let text = format!(
-                "{} gets new versions in this cluster, so its fencing tokens can be lower than before; stop the old \
-                 lock holders and reset the tokens that resources have stored, or use `quorate restore`, which keeps \
-                 them rising",
-                self.bucket
-            );
-            warn("warning:", &text);
-        }
+    /// Returns whether the original may have issued fencing tokens that this cluster knows nothing of.
+    pub(super) async fn has_foreign_tokens(&self) -> bool {
+        self.original.kind == BucketKind::Linearizable
+            && self.client.status().await.ok().and_then(|status| status.cluster).as_ref()
+                != Some(&self.original.cluster)
     }
 
     /// Gives the bucket the original's settings, unless it has its own. Returns those that it then has.

@@ -1,23 +1,23 @@
 //! `quorate backup undo`: reverts the changes of a period, or only its deletes.
 
+mod advice;
 mod plan;
 mod revert;
 
 use std::collections::BTreeMap;
-use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 
 use self::plan::Plan;
-use self::revert::{Action, Reverter};
+use self::revert::Reverter;
 use super::load::loader;
 use super::points::{original_at, parse_time, point_json};
 use super::progress::with_progress;
 use super::target::Target;
 use super::{RepositoryArgs, until_signal};
-use crate::cli::backup::archive::{ArchiveError, Catalog, Moment, Period, Timeline, Undo, UnplacedPurge};
+use crate::cli::backup::archive::{ArchiveError, Catalog, Moment, Period, Point, Timeline, Undo};
 use crate::cli::backup::{BackupError, Meter, Repository};
 use crate::cli::commands::dev::ScratchDir;
 use crate::cli::commands::import::{Limits, Progress};
@@ -27,6 +27,7 @@ use crate::cli::support::object_io::parse_bucket;
 use crate::cli::support::output::{Exit, Failure, Format, confirm, note, print, warn};
 use crate::client::Client;
 use crate::kv::admin::BucketView;
+use crate::kv::admin::plans::quoted;
 use crate::kv::wire::date::rfc3339;
 use crate::kv::{ChangeCursor, ChangeOptions, Kv};
 use crate::node::open_scratch_storage;
@@ -39,10 +40,11 @@ With --only-deleted, brings back the keys that were deleted, purged or expired t
 deletes or overwrites, so use it if clients kept writing.
 
 Otherwise, gives each key that changed in the period its earlier value, or deletes it if it had none. That includes the
-good writes of the period. It first shows its plan, and saves the values that it will replace.
+good writes of the period, but no touch. It first shows its plan, and replaces values only with --save and your consent.
 
-A key that has changed again is skipped. Prints one line for each key, and can be repeated after an interruption. It needs
-the archive of `quorate backup follow`, and with tokens, --read and --write on the bucket.
+A key that has changed again is skipped, unless that could split a transaction. Prints one line for each key, and can be
+repeated with the times that it prints. It needs the archive of `quorate backup follow`, and with tokens, --read and
+--write on the bucket.
 
 Examples:
   quorate backup undo s3://backups/shop --bucket orders --only-deleted --from '10m ago' --to now
@@ -72,10 +74,10 @@ pub(super) struct UndoArgs {
     /// Print what would be reverted, and write nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Save the values that are overwritten or deleted in this new file, for `quorate import`. Default: one in TMPDIR.
-    #[arg(long, value_name = "FILE", conflicts_with = "only_deleted")]
+    /// Save the values to overwrite or delete in this new file, for `quorate import`. Required if there are any.
+    #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
-    /// On a terminal, do not ask before overwriting or deleting.
+    /// Do not ask before overwriting or deleting. Required without a terminal.
     #[arg(long)]
     yes: bool,
     /// Use only this chain of `quorate backup list`.
@@ -84,6 +86,9 @@ pub(super) struct UndoArgs {
     /// Also revert the keys that may have changed just outside the period, when the archive has no point.
     #[arg(long)]
     accept_gap: bool,
+    /// Revert each key by itself, even if that reverts only a part of a transaction.
+    #[arg(long)]
+    accept_partial_transactions: bool,
     #[command(flatten)]
     connection: ConnectionArgs,
 }
@@ -92,15 +97,31 @@ pub(super) async fn undo(args: UndoArgs) -> Result<(), Failure> {
     if args.from > args.to {
         return Err(Failure::usage("--from is after --to", "swap the two times"));
     }
-    let period = Period { from: args.from, to: args.to };
-    let undo = Undo { period, only_deleted: args.only_deleted, accepts_gaps: args.accept_gap };
+    note(&format!("the period is {}", args.period()));
+    Box::pin(run(&args)).await.map_err(|failure| advice::with_period(failure, &args))
+}
+
+impl UndoArgs {
+    /// Returns the options that give the same period in a later run, which a relative time would not.
+    fn period(&self) -> String {
+        format!("--from {} --to {}", rfc3339(self.from), rfc3339(self.to))
+    }
+}
+
+async fn run(args: &UndoArgs) -> Result<(), Failure> {
+    let undo = Undo {
+        period: Period { from: args.from, to: args.to },
+        only_deleted: args.only_deleted,
+        accepts_gaps: args.accept_gap,
+        accepts_partial_transactions: args.accept_partial_transactions,
+    };
     let env = Env::real();
     let bucket = parse_bucket(&args.bucket)?;
     let client = client(&args.connection)?;
 
     let repository = args.repository.open().await?;
-    let catalog = own_chains(&repository, &client, &bucket, &args).await?;
-    let start = catalog.point_before(&bucket, Moment::At(args.from))?;
+    let catalog = own_chains(&repository, &client, &bucket, args).await?;
+    let start = first_point(&catalog, &bucket, args)?;
     if let Err(ambiguous @ ArchiveError::RepeatedTime(_)) = catalog.point_before(&bucket, Moment::At(args.to)) {
         return Err(ambiguous.into());
     }
@@ -126,14 +147,27 @@ pub(super) async fn undo(args: UndoArgs) -> Result<(), Failure> {
         warn("note:", &format!("{damage}; the changes from there on were read from the cluster"));
     }
 
-    undo.check_purges(&timeline).map_err(|purge| purge_failure(purge, period))?;
-    let plan = Plan::make(&undo, &timeline, &args, &env)?;
-    approve(&plan, &args)?;
+    if args.from < start.ends {
+        // The first point has every key that a later purge has taken, but none that was deleted before it.
+        if undo.purges(&timeline).is_empty() {
+            return Err(advice::too_early(start.ends, args));
+        }
+        warn("note:", &format!("the archive has no key that was deleted before {}", rfc3339(start.ends)));
+    }
 
-    let reverter = Reverter { args: &args, target: &target, loader, limits: Limits::of(&view) };
+    undo.check(&timeline).map_err(|refusal| advice::refused(refusal, args))?;
+    let mut plan = Plan::make(&undo, &timeline, &env)?;
+    show(&plan);
+    let whole = if undo.is_all_or_nothing(&timeline) { advice::check_whole(&plan, &start, args) } else { Ok(()) };
+    if !args.dry_run {
+        whole.clone()?;
+        plan.saved = approve(&plan, &undo, &timeline, args, &env)?;
+    }
+
+    let reverter = Reverter { args, target: &target, loader, limits: Limits::of(&view) };
     let mut totals = BTreeMap::new();
     let reverted = Box::pin(reverter.revert_all(&undo, &timeline, &mut totals)).await;
-    note(&revert::summary(&args, &totals));
+    note(&revert::summary(args, &totals));
     reverted.map_err(|failure| Failure {
         text: format!("the undo is incomplete: {}", failure.text),
         next: format!("{}; then run the command again", failure.next),
@@ -144,11 +178,25 @@ pub(super) async fn undo(args: UndoArgs) -> Result<(), Failure> {
         let from = point_json(&start);
         let covering = catalog.chains.iter().flat_map(|chain| chain.points()).filter(|point| point.covers >= args.to);
         let to = covering.min_by_key(|point| point.ends).map(|point| point_json(&point));
-        let last_line =
-            serde_json::json!({ "totals": totals, "plan": plan, "dry_run": args.dry_run, "from": from, "to": to });
+        let period = serde_json::json!({ "from": rfc3339(args.from), "to": rfc3339(args.to) });
+        let last_line = serde_json::json!({
+            "totals": totals, "plan": plan, "dry_run": args.dry_run, "period": period, "from": from, "to": to,
+        });
         print(format!("{last_line}\n"))?;
     }
-    check_result(&totals, &plan)
+    whole?;
+    advice::check_result(&totals, &plan, undo.is_all_or_nothing(&timeline), args)
+}
+
+/// Returns the point at which the timeline begins. With `--only-deleted`, that can be the archive's first, in the period.
+fn first_point<'a>(catalog: &'a Catalog, bucket: &Bucket, args: &UndoArgs) -> Result<Point<'a>, Failure> {
+    match catalog.point_before(bucket, Moment::At(args.from)) {
+        Err(ArchiveError::TooEarly { first, .. }) if first <= args.to && args.only_deleted => {
+            Ok(catalog.point_before(bucket, Moment::At(first))?)
+        }
+        Err(ArchiveError::TooEarly { first, .. }) if first <= args.to => Err(advice::too_early(first, args)),
+        point => Ok(point?),
+    }
 }
 
 /// Lists the chains of the cluster that the client reaches. Another cluster may share the URL.
@@ -194,25 +242,7 @@ fn other_bucket_failure(text: String) -> Failure {
     Failure::new(Exit::Condition, text, "check --endpoint, or use `quorate backup restore --at`")
 }
 
-/// Returns the options of the undo that is safe with a wider period.
-fn safe_options(period: Period) -> String {
-    format!("--only-deleted --from {} --to {}", rfc3339(period.from), rfc3339(period.to))
-}
-
-fn purge_failure(unplaced: UnplacedPurge, period: Period) -> Failure {
-    let (UnplacedPurge::AtStart(purge) | UnplacedPurge::AtEnd(purge)) = unplaced;
-    let wider = safe_options(Period { from: period.from.min(purge.from), to: period.to.max(purge.to) });
-    let next = format!("to bring back the purged keys and keep all others, use {wider}");
-    match unplaced {
-        UnplacedPurge::AtStart(_) => {
-            Failure::new(Exit::NotFound, unplaced.to_string(), format!("{next}; or add --accept-gap"))
-        }
-        UnplacedPurge::AtEnd(_) => Failure::usage(unplaced.to_string(), next),
-    }
-}
-
-/// Shows the plan, and on a terminal asks before any value is replaced.
-fn approve(plan: &Plan, args: &UndoArgs) -> Result<(), Failure> {
+fn show(plan: &Plan) {
     note(&format!("plan: {plan}"));
     if plan.may_be_outdated > 0 {
         let text = format!(
@@ -222,34 +252,29 @@ fn approve(plan: &Plan, args: &UndoArgs) -> Result<(), Failure> {
         );
         warn("warning:", &text);
     }
-    if plan.overwrite + plan.delete == 0 {
-        return Ok(());
+    if plan.replaced() > 0 {
+        note("that includes the good writes of the period; --only-deleted would keep them");
     }
-
-    note("that includes the good writes of the period; --only-deleted would keep them");
-    if let Some(saved) = &plan.saved {
-        let file = saved.display();
-        note(&format!("to get the replaced values back, run: quorate import {} {file} --overwrite", args.bucket));
-    }
-    confirm("Overwrite and delete these keys?", args.yes || args.dry_run || !std::io::stdin().is_terminal())
 }
 
-fn check_result(totals: &BTreeMap<Action, u64>, plan: &Plan) -> Result<(), Failure> {
-    if let Some(count) = totals.get(&Action::Failed) {
-        let next = "correct the causes named above, then run the command again";
-        return Err(Failure::general(format!("{count} keys cannot be reverted"), next));
+/// Gets the user's consent if any value will be replaced, and saves those. Returns their file.
+fn approve(
+    plan: &Plan,
+    undo: &Undo,
+    timeline: &Timeline<'_>,
+    args: &UndoArgs,
+    env: &Env,
+) -> Result<Option<PathBuf>, Failure> {
+    if plan.replaced() == 0 {
+        return Ok(None);
     }
 
-    let (Some(count), Some(wider)) = (totals.get(&Action::Unproven), plan.proving_period) else { return Ok(()) };
-    let text = format!("{count} of the keys may also have changed outside the period, and stay as they are");
-    let next = format!(
-        "to bring back those that were deleted, use {}; to revert all, use that period without --only-deleted, or add \
-         --accept-gap",
-        safe_options(wider)
-    );
-    if plan.restore + plan.overwrite + plan.delete == 0 {
-        return Err(Failure::new(Exit::NotFound, text, next));
-    }
-    warn("warning:", &format!("{text}; {next}"));
-    Ok(())
+    // Only the user knows a disk that outlasts this process, which in a container no default directory does.
+    let Some(path) = &args.save else { return Err(advice::no_file(plan, args)) };
+    confirm(&format!("{} keys will be overwritten or deleted. Continue?", plan.replaced()), args.yes)?;
+
+    plan::save_replaced(undo, timeline, path, env)?;
+    let file = quoted(&path.to_string_lossy());
+    note(&format!("to get the replaced values back, run: quorate import {} {file} --overwrite", args.bucket));
+    Ok(Some(path.clone()))
 }

@@ -96,7 +96,7 @@ pub fn classify_successor(chain: &Chain, complete: bool, next: &Layout) -> Resul
     chain.check_successor(next)?;
     let newest = chain.newest();
     if complete {
-        let again = *next.spec() == newest.next_spec() && next.indexes() == newest.indexes();
+        let again = *next.spec() == newest.next_spec() && next.has_bucket_trailer_of(newest);
         return Ok(if again { SuccessorKind::Same } else { SuccessorKind::Change });
     }
 
@@ -285,7 +285,7 @@ impl ChainView<'_> {
             ..newest.spec().clone()
         };
         spec.buckets.iter_mut().for_each(|(name, settings)| *settings = with_n_of(settings, read.settings(name)));
-        read.with_spec(spec)?.with_indexes_of(newest)
+        read.with_spec(spec)?.with_bucket_trailer_of(newest)
     }
 }
 
@@ -301,7 +301,7 @@ pub(crate) fn repeat_newest(chain: &Chain) -> Result<Layout, SuccessorError> {
 
 /// Returns whether `next` changes buckets or their indexes, but no member or owner list.
 fn is_bucket_change(layout: &Layout, next: &Layout) -> bool {
-    let differs = next.spec().buckets != layout.spec().buckets || next.indexes() != layout.indexes();
+    let differs = next.spec().buckets != layout.spec().buckets || !next.has_bucket_trailer_of(layout);
     differs && next.members() == layout.members() && has_same_owners(layout, next)
 }
 

@@ -88,15 +88,6 @@ impl Layout {
         Self::with_trailer(self.next_spec(), Some(trailer))
     }
 
-    pub(in crate::protocol::ring) fn with_indexes_of(self, other: &Self) -> Result<Self, LayoutError> {
-        if self.indexes() == other.indexes() {
-            return Ok(self);
-        }
-        let trailer =
-            Trailer { indexes: other.indexes().to_vec(), ..self.trailer().cloned().unwrap_or_else(Trailer::new) };
-        self.with_new_trailer(trailer)
-    }
-
     /// Returns the indexes that a layout with `spec` inherits. A deleted bucket loses them, and a purge renews their IDs.
     pub(in crate::protocol::ring) fn indexes_for(&self, spec: &LayoutSpec) -> Vec<Index> {
         let inherit = |index: &Index| {

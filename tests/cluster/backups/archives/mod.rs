@@ -1,5 +1,6 @@
 //! Archives of real processes: `backup follow`, `restore --at` and `undo`.
 
+mod advice;
 mod health;
 mod interruptions;
 mod model;
@@ -8,6 +9,8 @@ mod recovery;
 mod refusals;
 mod restore;
 mod stores;
+mod touches;
+mod transactions;
 mod undo;
 
 use std::process::Command;

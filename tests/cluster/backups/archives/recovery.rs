@@ -11,11 +11,11 @@ use super::model::{Model, live_rows, values_by_key};
 use super::refusals::segment_at;
 use super::undo::{assert_undo, write_outside_range};
 use super::{Follower, mark_start, mark_time, until, wait_for_points};
-use crate::backups::{Cluster, Store, fail, succeed};
+use crate::backups::{Cluster, Store, succeed};
 use crate::support::cpu;
 use crate::support::process::{stderr, stdout};
 
-async fn start(size: usize) -> (TempDir, Store, Cluster) {
+pub(super) async fn start(size: usize) -> (TempDir, Store, Cluster) {
     let root = tempfile::tempdir().unwrap();
     let store = Store::directory(root.path());
     let cluster = Cluster::new(size, root.path()).start().await;
@@ -88,9 +88,10 @@ async fn purge_is_undone_before_the_follower_has_noticed_it_and_beside_another_c
     model.write(&cluster, "good", 1).await;
     let to = mark_time().await;
     let undo = |to: &str| format!("undo --bucket orders --only-deleted --from {from} --to {to}");
-    fail(cluster.backup(&store, &undo(&too_soon)), 2, "use --only-deleted --from");
-    let planned = succeed(cluster.backup(&store, &(undo(&to) + " --dry-run")));
-    assert!(stderr(&planned).contains("restore 200 keys, overwrite 0, delete 0"), "{}", stderr(&planned));
+    for to in [&too_soon, &to] {
+        let planned = succeed(cluster.backup(&store, &(undo(to) + " --dry-run")));
+        assert!(stderr(&planned).contains("restore 200 keys, overwrite 0, delete 0"), "{}", stderr(&planned));
+    }
 
     followers[0].process.signal("CONT");
     wait_for_points(&store, &mut followers).await;
@@ -205,15 +206,15 @@ async fn full_undo_proves_each_change_and_saves_what_it_replaces() {
     std::fs::write(damaged, "damaged").unwrap();
 
     let saved = root.path().join("saved.jsonl");
-    let options = format!("--from {from} --to {to} --save {}", saved.display());
+    let options = format!("--from {from} --to {to} --yes --save {}", saved.display());
     let planned = succeed(cluster.backup(&store, &format!("undo --bucket latest {options} --dry-run")));
     assert!(stderr(&planned).contains("restore 0 keys, overwrite 1, delete 1 and skip 1"), "{}", stderr(&planned));
     assert!(!saved.exists() && stdout(&planned).contains("outside the period): hidden"), "{}", stdout(&planned));
     let actions = [("archived", "restored"), ("created", "deleted"), ("hidden", "unproven")];
-    assert_undo(&cluster, &store, &model, &options, &actions);
+    let notes = assert_undo(&cluster, &store, &model, &options, &actions);
     expected.assert_matches(&live_rows(&cluster, model.bucket));
 
-    cluster.run(&format!("import latest {} --overwrite", saved.display()));
+    cluster.run(notes.lines().find_map(|line| Some(line.split_once("run: quorate ")?.1)).unwrap());
     model.assert_matches(&live_rows(&cluster, model.bucket));
 
     let changes = listed["changes"].as_array().unwrap();

@@ -7,6 +7,7 @@ use quorate::protocol::types::Wall;
 use serde_json::Value;
 
 use super::model::{Model, live_rows};
+use super::undo::consent;
 use super::{Follower, chains, mark_start, mark_time, wait_for_points};
 use crate::backups::{Cluster, Store, entries, fail, succeed};
 use crate::support::cpu;
@@ -38,7 +39,7 @@ async fn bad_times_and_segments_are_named_and_nothing_is_written() {
     drop(followers);
 
     let restore = |at: &str| format!("restore --bucket carts --into copy --at {at}");
-    let undo = |from: &str, to: &str| format!("undo --bucket carts --from {from} --to {to}");
+    let undo = |from: &str, to: &str| format!("undo --bucket carts --from {from} --to {to}{}", consent(root.path()));
     let assert_refused = |line: String, code, cause: &str| {
         fail(cluster.backup(&store, &line), code, cause);
         model.assert_matches(&live_rows(&cluster, "carts"));

@@ -18,10 +18,18 @@ use crate::backups::{Cluster, Store, succeed};
 use crate::support::process::{stderr, stdout};
 use crate::support::{cpu, data, is_full_run};
 
-/// Runs `undo`, and checks the action that it reports for each key, and the totals.
+/// Runs `undo`, and checks the action that it reports for each key, and the totals. Returns its notes.
 #[track_caller]
-pub(super) fn assert_undo(cluster: &Cluster, store: &Store, model: &Model, options: &str, expected: &[(&str, &str)]) {
-    let line = format!("undo --bucket {} {options} -o json", model.bucket);
+pub(super) fn assert_undo(
+    cluster: &Cluster,
+    store: &Store,
+    model: &Model,
+    options: &str,
+    expected: &[(&str, &str)],
+) -> String {
+    let directory = tempfile::tempdir().unwrap();
+    let consent = if options.contains("--save") { String::new() } else { consent(directory.path()) };
+    let line = format!("undo --bucket {} {options}{consent} -o json", model.bucket);
     let output = succeed(cluster.backup(store, &line));
     let mut lines: Vec<Value> = stdout(&output).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let summary = lines.pop().unwrap();
@@ -31,6 +39,12 @@ pub(super) fn assert_undo(cluster: &Cluster, store: &Store, model: &Model, optio
     expected.iter().for_each(|(_, action)| *totals.entry(action).or_default() += 1);
     assert_eq!(summary["totals"], json!(totals), "{line}");
     assert_eq!(stderr(&output).contains("has mode=lww"), model.mode == "lww", "{line}");
+    stderr(&output)
+}
+
+/// Returns the options with which one undo may replace values, after a space.
+pub(super) fn consent(directory: &std::path::Path) -> String {
+    format!(" --yes --save {}", directory.join("replaced.jsonl").display())
 }
 
 /// Undoes the mistake of the test below: as a dry run, for one prefix, for all keys, and once more.

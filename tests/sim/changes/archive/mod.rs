@@ -3,6 +3,7 @@
 
 mod random;
 mod rules;
+mod transactions;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,33 +1,44 @@
-//! Two followers crash and fork a chain, while clients write and faults, layout changes and GC run.
+//! Two followers crash and fork a chain, while clients write, touch and transfer, and faults, layout changes and GC run.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::cli::unstable::{Archived, MemoryArchive};
 use quorate::kv::Update;
-use quorate::options::{WriteOptions, WriteRequest};
+use quorate::options::{Lifetime, WriteOptions, WriteRequest};
 use quorate::platform::env::Entropy;
 use quorate::protocol::types::Wall;
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::time::SimClock;
 use serde_json::json;
 
+use super::transactions::{check_sum, transfer};
 use super::{FOREVER, INTERVAL, follower, now, restore};
-use crate::changes::random::{Coverage, run, seeds};
+use crate::changes::random::{Coverage, mode_of, run, seeds};
 use crate::changes::rules::{setup, start};
 use crate::changes::{bucket, id};
 use crate::harness::{SECOND, sim};
 use crate::world::newest_layouts;
 
-/// Each key gets the value 1, then 2, and is deleted by this step.
-const DELETED: usize = 3;
+/// Each key gets the value 1 and then 2. These further steps give it an expiry, and delete it.
+const TOUCHED: usize = 3;
+const DELETED: usize = 4;
 
 /// The times of the steps of one key. After a step fails, the key gets no more.
 #[derive(Default, Debug)]
 struct History {
     begun: Vec<Wall>,
     acknowledged: Vec<Wall>,
+}
+
+/// The points that a run has checked.
+#[derive(Default, Debug)]
+struct Checked {
+    covers: Vec<Wall>,
+    with_touches: usize,
+    with_transfers: usize,
 }
 
 struct Workload<'a> {
@@ -43,23 +54,41 @@ impl<'a> Workload<'a> {
         Self { cluster, entropy, mode, archive: MemoryArchive::new(bucket()), histories: RefCell::default() }
     }
 
-    /// Runs the clients and followers until a time, checks every point, and returns their `covers`.
-    async fn run(&self, until: u64) -> Result<Vec<Wall>, String> {
+    /// Runs the clients and followers until a time, and checks every point.
+    async fn run(&self, until: u64) -> Result<Checked, String> {
         let time = self.cluster.time();
         tokio::select! {
             biased;
             () = time.until(until) => {}
             _ = join_all((0..4).map(|_| async { loop { self.write_key().await; } })) => {}
+            _ = join_all((0..3).map(|_| self.transfer())), if self.mode == "linearizable" => {}
             _ = join_all((0..2).map(|_| self.follow())) => {}
         }
-        let mut points = Vec::new();
+        let mut checked = Checked::default();
         for segment in self.archive.segments().await.unwrap().iter().filter(|segment| segment.covers.is_some()) {
             let point = restore(&self.archive, Some(segment.ends)).await;
             assert!(point.ends <= segment.ends && point.covers >= segment.covers);
             self.check(&point)?;
-            points.extend(point.covers);
+            checked.with_transfers += usize::from(check_sum(&point)? > 0);
+            checked.with_touches += usize::from(point.expiring.iter().any(|key| key.as_bytes().starts_with(b"p")));
+            checked.covers.extend(point.covers);
         }
-        Ok(points)
+        Ok(checked)
+    }
+
+    /// Moves amounts within a window of accounts, which moves on so that transactions also create keys.
+    async fn transfer(&self) {
+        let time = self.cluster.time();
+        loop {
+            time.sleep(Duration::from_micros(self.entropy.below(200_000))).await;
+            let Some(kv) = self.cluster.kv(self.machine()) else { continue };
+            let first = time.now() / 2_000_000;
+            tokio::select! {
+                biased;
+                _ = kv.transact(transfer(self.entropy, first..first + 6)) => {}
+                () = time.sleep(3 * SECOND) => {}
+            }
+        }
     }
 
     fn machine(&self) -> usize {
@@ -75,8 +104,10 @@ impl<'a> Workload<'a> {
             time.sleep(Duration::from_micros(self.entropy.below(600_000))).await;
             let kv = self.cluster.kv(self.machine()).filter(|_| self.entropy.chance(0.8))?;
             let id = id(&format!("p{number}"));
-            let with_context = WriteOptions { context, ..WriteOptions::default() };
+            let with_context = WriteOptions { context: context.clone(), ..WriteOptions::default() };
             let request = match self.mode {
+                _ if step == TOUCHED => WriteRequest::touch(id)
+                    .with_options(WriteOptions { ttl: Lifetime::For(FOREVER), ..WriteOptions::default() }),
                 // These read what they remove.
                 "counter" | "set" if step == DELETED => WriteRequest::delete(id),
                 "counter" => WriteRequest::increment(id, 1),
@@ -87,7 +118,7 @@ impl<'a> Workload<'a> {
             self.histories.borrow_mut()[number].begun.push(now(time));
             context = tokio::select! {
                 biased;
-                written = kv.submit(request) => Some(written.ok()?.context?),
+                written = kv.submit(request) => written.ok()?.context.or(context),
                 () = time.sleep(3 * SECOND) => return None,
             };
             self.histories.borrow_mut()[number].acknowledged.push(now(time));
@@ -122,7 +153,8 @@ impl<'a> Workload<'a> {
         for (number, history) in self.histories.borrow().iter().enumerate() {
             let least = history.acknowledged.iter().filter(|at| Some(**at) < point.covers).count();
             let most = history.begun.iter().filter(|at| **at < point.ends).count();
-            let values = point.keys.get(&id(&format!("p{number}")).key);
+            let key = id(&format!("p{number}")).key;
+            let values = point.keys.get(&key);
             let digit = values
                 .into_iter()
                 .flatten()
@@ -130,6 +162,7 @@ impl<'a> Workload<'a> {
                 .filter(|byte| byte.is_ascii_digit())
                 .max();
             let is_allowed = match digit {
+                Some(digit) if point.expiring.contains(&key) => *digit == b'2' && (least..=most).contains(&TOUCHED),
                 Some(digit) => (least..=most).contains(&usize::from(digit - b'0')),
                 None => least == 0 || most == DELETED,
             };
@@ -144,25 +177,41 @@ impl<'a> Workload<'a> {
     }
 }
 
-#[test]
-fn no_seed_has_a_wrong_restore_point() {
+/// Checks the points of each seed in a mode, and that some of them have touches and transfers.
+fn check_runs(runs: impl Iterator<Item = (u64, &'static str)>) {
     let mut coverage = Coverage::default();
-    let mut points = 0;
+    let (mut points, mut with_touches, mut with_transfers) = (0, 0, 0);
     let mut failures = Vec::new();
-    // The faults of the first seeds leave few points.
-    for seed in seeds(4) {
-        let mut checked = Ok(Vec::new());
-        let mirrored = run(seed, &mut coverage, async |run, until| {
+    for (seed, mode) in runs {
+        let mut checked = Ok(Checked::default());
+        let mirrored = run(seed, mode, &mut coverage, async |run, until| {
             checked = Workload::new(&run.cluster, &run.entropy, run.mode).run(until).await;
         });
         match mirrored.and(checked) {
-            Ok(covers) => points += covers.len(),
-            Err(problem) => failures.push((seed, problem)),
+            Ok(checked) => {
+                points += checked.covers.len();
+                with_touches += checked.with_touches;
+                with_transfers += checked.with_transfers;
+            }
+            Err(problem) => failures.push((seed, mode, problem)),
         }
     }
-    eprintln!("{points} points, {coverage:?}");
+    eprintln!("{points} points, {with_touches} with touches, {with_transfers} with transfers, {coverage:?}");
     assert!(failures.is_empty(), "replay with QUORATE_SEED=n QUORATE_SEEDS=1: {failures:#?}");
-    assert!(points > 0, "no point was checked");
+    assert!(with_touches > 0 && with_transfers > 0, "too few points were checked");
+}
+
+#[test]
+fn pinned_seeds_have_only_whole_transactions() {
+    check_runs([4, 7].into_iter().map(|seed| (seed, "linearizable")));
+}
+
+/// Each seed runs with transactions, and in its own mode.
+#[test]
+fn no_seed_has_a_wrong_restore_point() {
+    let modes = |seed| BTreeSet::from(["linearizable", mode_of(seed)]).into_iter().map(move |mode| (seed, mode));
+    // The faults of the first seeds leave few points.
+    check_runs(seeds(4).flat_map(modes));
 }
 
 #[test]
@@ -184,6 +233,6 @@ fn points_continue_through_gc_a_join_and_a_wrong_clock_while_a_member_stays_down
             now(time)
         };
         let (points, joined) = tokio::join!(Box::pin(workload.run(time.now() + 60_000_000)), Box::pin(faults));
-        assert!(points.unwrap().iter().filter(|covers| **covers > joined).count() > 10);
+        assert!(points.unwrap().covers.iter().filter(|covers| **covers > joined).count() > 10);
     });
 }

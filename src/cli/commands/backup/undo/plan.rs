@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::UndoArgs;
 use crate::cli::backup::BackupError;
 use crate::cli::backup::archive::{KeyPlan, Period, Timeline, Undo, Verdict};
 use crate::cli::support::output::Failure;
@@ -23,53 +22,38 @@ const MAX_GAP: Duration = Duration::from_secs(10);
 pub(super) struct Plan {
     /// The keys without a value that get one.
     pub(super) restore: u64,
-    pub(super) overwrite: u64,
-    pub(super) delete: u64,
+    overwrite: u64,
+    delete: u64,
     skip: u64,
     /// The keys to restore whose last writes before their delete may be unknown.
     pub(super) may_be_outdated: u64,
     /// The file with the values to overwrite and delete.
     pub(super) saved: Option<PathBuf>,
-    /// A period in which no key would be unproven.
+    /// The skipped keys that have changed after the period, to something else than their earlier value.
     #[serde(skip)]
-    pub(super) proving_period: Option<Period>,
+    pub(super) changed_since: u64,
+    /// The period in which the unproven keys may have changed, if there are any.
+    #[serde(skip)]
+    pub(super) reach: Option<Period>,
 }
 
 impl Plan {
-    /// Flushes the file before it returns. A key is replaced only while it has the saved value.
-    pub(super) fn make(undo: &Undo, timeline: &Timeline<'_>, args: &UndoArgs, env: &Env) -> Result<Self, Failure> {
-        let default_name = format!("quorate-undo-{}-{:08x}.jsonl", args.bucket, env.entropy.u64() as u32);
-        let path = args.save.clone().unwrap_or_else(|| std::env::temp_dir().join(default_name));
-        let cannot_save = |error: io::Error| {
-            let text = format!("cannot save the values to replace in {}: {error}", path.display());
-            Failure::general(text, "choose a new file with --save, or use --only-deleted")
-        };
-
+    pub(super) fn make(undo: &Undo, timeline: &Timeline<'_>, env: &Env) -> Result<Self, BackupError> {
         let now = env.clock.wall();
         let mut plan = Self::default();
-        let mut file = None;
         for history in timeline.histories() {
-            let history = history.map_err(BackupError::Local)?;
-            let Some(key) = undo.plan(timeline, &history, now).map_err(BackupError::Local)? else { continue };
+            let history = history?;
+            let Some(key) = undo.plan(timeline, &history, now)? else { continue };
             plan.count(&key, undo.period);
             let follows_gap = history.events.last().is_some_and(|last| last.unchanged_until + MAX_GAP < last.time.to);
             plan.may_be_outdated += u64::from(undo.only_deleted && key.verdict == Verdict::Revert && follows_gap);
-
-            if key.verdict == Verdict::Revert && !key.expected.values.is_empty() && !args.dry_run {
-                let file = match &mut file {
-                    Some(file) => file,
-                    None => file.insert(create(&path).map_err(cannot_save)?),
-                };
-                let line = history.export_of(history.events.last()).map_err(BackupError::Local)?;
-                writeln!(file, "{line}").map_err(cannot_save)?;
-            }
-        }
-
-        if let Some(mut file) = file {
-            file.flush().and_then(|()| file.get_ref().sync_all()).map_err(cannot_save)?;
-            plan.saved = Some(path);
         }
         Ok(plan)
+    }
+
+    /// Counts the keys that lose a value.
+    pub(super) const fn replaced(&self) -> u64 {
+        self.overwrite + self.delete
     }
 
     fn count(&mut self, key: &KeyPlan, period: Period) {
@@ -77,13 +61,17 @@ impl Plan {
             Verdict::Revert if key.expected.values.is_empty() => self.restore += 1,
             Verdict::Revert if key.target.values.is_empty() => self.delete += 1,
             Verdict::Revert => self.overwrite += 1,
-            Verdict::ChangedBefore | Verdict::ChangedSince | Verdict::HasValue => self.skip += 1,
+            Verdict::ChangedBefore | Verdict::HasValue => self.skip += 1,
+            Verdict::ChangedSince => {
+                self.skip += 1;
+                self.changed_since += u64::from(key.expected.values != key.target.values);
+            }
             Verdict::Unproven(needed) => {
                 self.skip += 1;
-                let so_far = self.proving_period.unwrap_or(period);
+                let so_far = self.reach.unwrap_or(period);
                 // A write that arrived late has no known time.
                 let from = if needed.from == Wall(0) { so_far.from } else { so_far.from.min(needed.from) };
-                self.proving_period = Some(Period { from, to: so_far.to.max(needed.to) });
+                self.reach = Some(Period { from, to: so_far.to.max(needed.to) });
             }
         }
     }
@@ -96,6 +84,27 @@ impl fmt::Display for Plan {
     }
 }
 
-fn create(path: &Path) -> io::Result<BufWriter<File>> {
-    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map(BufWriter::new)
+/// Writes the values that the undo will replace to a new file, and flushes it. A key is replaced only while it has that value.
+pub(super) fn save_replaced(undo: &Undo, timeline: &Timeline<'_>, path: &Path, env: &Env) -> Result<(), Failure> {
+    let cannot_save = |error: io::Error| {
+        let text = format!("cannot save the values to replace in {}: {error}", path.display());
+        Failure::general(text, "choose another file, or use --only-deleted")
+    };
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(cannot_save)?;
+    let mut file = BufWriter::new(file);
+
+    let now = env.clock.wall();
+    for history in timeline.histories() {
+        let history = history.map_err(BackupError::Local)?;
+        let key = undo.plan(timeline, &history, now).map_err(BackupError::Local)?;
+        if key.is_some_and(|key| key.verdict == Verdict::Revert && !key.expected.values.is_empty()) {
+            let line = history.export_of(history.events.last()).map_err(BackupError::Local)?;
+            writeln!(file, "{line}").map_err(cannot_save)?;
+        }
+    }
+
+    // The file's name lasts only once its directory is flushed too.
+    file.flush().and_then(|()| file.get_ref().sync_all()).map_err(cannot_save)?;
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    File::open(directory).and_then(|directory| directory.sync_all()).map_err(cannot_save)
 }

@@ -21,6 +21,8 @@ use crate::platform::storage::StorageError;
 use crate::protocol::types::{Key, ObjectId, escape};
 
 const CONCURRENT_KEYS: usize = 32;
+/// Number of times that a key is read and written before the touches between the two count as a failure.
+const MAX_ATTEMPTS: usize = 20;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The result for one key.
@@ -115,9 +117,20 @@ impl Reverter<'_> {
         format!("{}\n", serde_json::json!({ "key": text, "key_b64": to_base64(key.as_bytes()), "action": action }))
     }
 
-    async fn revert(&self, plan: KeyPlan) -> Result<Action, BackupError> {
+    async fn revert(&self, mut plan: KeyPlan) -> Result<Action, BackupError> {
+        for _ in 0..MAX_ATTEMPTS {
+            if let Some(action) = self.try_revert(&mut plan).await? {
+                return Ok(action);
+            }
+        }
+        self.loader.progress.reject_key(0, &plan.target.key, &"it keeps being touched");
+        Ok(Action::Failed)
+    }
+
+    /// Returns `None` if the key has changed between the read and the write, which may have been only a touch.
+    async fn try_revert(&self, plan: &mut KeyPlan) -> Result<Option<Action>, BackupError> {
         let skipped = match plan.verdict {
-            Verdict::ChangedBefore => return Ok(Action::ChangedBefore),
+            Verdict::ChangedBefore => return Ok(Some(Action::ChangedBefore)),
             Verdict::HasValue => Action::HasValue,
             Verdict::Unproven(_) => Action::Unproven,
             Verdict::Revert | Verdict::ChangedSince => Action::ChangedSince,
@@ -127,27 +140,28 @@ impl Reverter<'_> {
         let id = ObjectId::new(target.bucket.clone(), plan.target.key.clone());
         let read = loader.insist(async || loader.client.get(id.clone(), loader.read.clone()).await).await?;
         let current = KeyState::from(Change::of_siblings(id.key.clone(), read.siblings.clone(), read.etag, true));
+        plan.follow_touches(&current);
         if current.values == plan.target.values && !current.is_omitted() {
-            return Ok(Action::AlreadyReverted);
+            return Ok(Some(Action::AlreadyReverted));
         }
 
         let may_write = plan.verdict == Verdict::Revert && plan.is_current(&current);
         let action = if plan.target.values.is_empty() { Action::Deleted } else { Action::Restored };
-        let reason = match row_of(plan.target, &target.original, limits, loader.env.clock.wall()) {
+        let reason = match row_of(plan.target.clone(), &target.original, limits, loader.env.clock.wall()) {
             // A killed undo leaves the same siblings as a client that has resolved the conflict afterwards.
             Ok(row) if !may_write && !read.siblings.is_empty() && row.is_partly_in(&read.siblings) => {
                 "it has only some of its earlier siblings or entries; if an undo was killed, restore all of them with \
                  `restore --at --prefix --overwrite`"
                     .to_owned()
             }
-            _ if !may_write => return Ok(skipped),
+            _ if !may_write => return Ok(Some(skipped)),
             Ok(_) if current.is_omitted() => "its current value is too large to be saved first".to_owned(),
-            Ok(_) if self.args.dry_run => return Ok(action),
+            Ok(_) if self.args.dry_run => return Ok(Some(action)),
             Ok(row) => return self.replace(row, &read, &plan.expected, action).await,
             Err(reason) => reason,
         };
         loader.progress.reject_key(0, &id.key, &reason);
-        Ok(Action::Failed)
+        Ok(Some(Action::Failed))
     }
 
     async fn replace(
@@ -156,18 +170,18 @@ impl Reverter<'_> {
         read: &ReadAnswer,
         replaced: &KeyState,
         action: Action,
-    ) -> Result<Action, BackupError> {
+    ) -> Result<Option<Action>, BackupError> {
         match self.loader.replace(row, read, replaced.written.unwrap_or_default()).await {
-            Ok(has_conflict) => Ok(if has_conflict { Action::Conflict } else { action }),
+            Ok(has_conflict) => Ok(Some(if has_conflict { Action::Conflict } else { action })),
             Err(error)
                 if error.code == ErrorCode::PreconditionFailed
                     || error.reason() == Some(ErrorReason::ContextOutdated) =>
             {
-                Ok(Action::ChangedSince)
+                Ok(None)
             }
             Err(error) if self.loader.can_skip_key(&error) => {
                 self.loader.progress.reject_key(0, &replaced.key, &error.detail);
-                Ok(Action::Failed)
+                Ok(Some(Action::Failed))
             }
             Err(error) => Err(error.into()),
         }
