@@ -82,8 +82,13 @@ pub(super) async fn run(driver: &Driver<'_, impl Target>, start: Mono) -> Vec<Sa
     };
     let send_and_follow = async |(request, readers): (Request, Vec<usize>)| {
         let first = send(request).await;
-        let follower = Request { due: driver.now().since(start), is_read: true, ..request };
-        let followers = join_all(readers.into_iter().map(|client| send(Request { client, ..follower }))).await;
+        // A read must see only the writes that were acknowledged strictly before it.
+        let due = driver.now().since(start) + Duration::from_micros(1);
+        let follow = async |client| {
+            driver.sleep_until(start + due).await;
+            send(Request { due, is_read: true, client, ..request }).await
+        };
+        let followers = join_all(readers.into_iter().map(follow)).await;
         stream::iter(std::iter::once(first).chain(followers))
     };
 
