@@ -136,6 +136,15 @@ impl ExportedSettings {
         Self { group_by: None, ttl: None, blind_writes: None, ..self.clone() }
     }
 
+    /// Returns the arguments of `bucket set` that would give a bucket this lifetime, blind writes and protection.
+    pub(crate) fn missing_from(&self, bucket: &BucketDetails) -> Vec<String> {
+        let ttl = self.ttl.iter().filter(|ttl| bucket.view.ttl.as_ref() != Some(ttl));
+        let blind_writes = self.blind_writes.iter().filter(|policy| bucket.view.blind_writes != **policy);
+        let protected = (self.protected && !bucket.guard_rails.protected).then(|| "protected=true".to_owned());
+        let ttl = ttl.map(|ttl| format!("ttl={ttl}"));
+        ttl.chain(blind_writes.map(|policy| format!("blind_writes={policy}"))).chain(protected).collect()
+    }
+
     /// Changes a view as creating the bucket with these settings would.
     pub(crate) fn apply_to(&self, bucket: &mut BucketView) {
         self.mode.iter().for_each(|mode| bucket.mode.clone_from(mode));

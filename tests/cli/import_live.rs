@@ -92,6 +92,7 @@ fn a_different_value_is_replaced_only_with_overwrite() {
 
         let skipping = format!("{mode} --key id --skip-existing -o json");
         if matches!(mode, "lww" | "map") {
+            assert_reports(&import(1, base, &format!("{mode} --key id"), ACCOUNTS), "writes at the same moment");
             assert_reports(&import(2, base, &skipping, ACCOUNTS), "the later write wins");
         } else {
             assert_eq!(json(&import(0, base, &skipping, ACCOUNTS))["skipped"], 2);
@@ -162,6 +163,9 @@ fn an_export_keeps_ttl_protection_and_blind_writes() {
     // The writes of this bucket's clients must not start to expire or fail.
     run(0, base, "put used other value");
     assert_eq!(settings_after_import("used"), json!([null, true, "sibling"]));
+
+    run(0, base, "bucket set prepared changes=true");
+    assert_reports(&import(0, base, "prepared", &exported), "set prepared ttl=1h blind_writes=reject protected=true");
 }
 
 #[test]

@@ -46,6 +46,7 @@ fn a_file_without_a_header_needs_its_columns() {
             (2, "--key user1", "user1,Ann\nuser20,Bob\n", "looks like data"),
             (2, "--key ann@example.org", "ann@example.org,Ann\n", "looks like data"),
             (2, flags, &format!("ID,Name,Town\n{people}"), "line 1 looks like a header"),
+            (2, flags, &format!("ID,Full name,Town\n{people}"), "line 1 looks like a header"),
             (2, flags, &format!("People,,\n,,\n{people}"), "line 1 looks like a title"),
             (2, "--key di --columns id,name,city", people, "--key names the column \"di\""),
             (2, "--key id --columns id,n", "1;2,5\n", "choose one with --delimiter"),

@@ -24,6 +24,8 @@ async fn tokens_exceed_those_that_lost_clusters_issued_after_their_backups() {
     let mut issued = Vec::new();
 
     let first = Cluster::new(1, &root.path().join("first")).start().await;
+    first.send("PUT", "carts/alice", "tea").await;
+    succeed(first.backup(&store, "create --name before-locks"));
     first.run("bucket set locks mode=linearizable");
     succeed(first.backup(&store, "create --name first"));
     for _ in 0..3 {
@@ -47,6 +49,12 @@ async fn tokens_exceed_those_that_lost_clusters_issued_after_their_backups() {
     third.send("PUT", "locks/other", "kept").await;
     succeed(third.backup(&store, "restore --name first --skip-existing"));
     issued.extend(tokens(&third).await);
+    drop(third);
+
+    let fourth = Cluster::new(1, &root.path().join("fourth")).start().await;
+    succeed(fourth.backup(&store, "restore --name before-locks"));
+    fourth.run("bucket set locks mode=linearizable");
+    issued.extend(tokens(&fourth).await);
 
     assert!(issued.is_sorted_by(|earlier, later| earlier < later), "{issued:#?}");
 }

@@ -164,8 +164,9 @@ fn time_of_values(before: &KeyState, after: &KeyState, period: Period, time: Per
     });
     let is_same_write = match before.assigned.zip(after.assigned) {
         Some((earlier, later)) => later <= earlier,
-        // Nothing tells a touch from a write of the same value with another expiry.
-        None => before.values != after.values,
+        // Nothing tells a touch from a write of the same value with another expiry. A write that forgets its TTL is a
+        // common mistake, and a touch seldom removes one.
+        None => before.values != after.values && after.values.iter().all(|(_, expires_at)| expires_at.is_some()),
     };
     if has_same_contents && is_same_write {
         return None;

@@ -95,8 +95,10 @@ pub(super) async fn restore_all(
             next: format!("{}; then {again}", failure.next),
             ..failure
         };
+        // A lost cluster may have had locks in a bucket that is newer than its backup.
+        let may_follow_locks = args.bucket.is_none() || target.original.kind == BucketKind::Linearizable;
         // This precedes the bucket's creation, so that no node can serve the bucket without knowing of it.
-        if !has_raised_tokens && Box::pin(target.has_foreign_tokens()).await {
+        if !has_raised_tokens && may_follow_locks && Box::pin(target.is_foreign()).await {
             if let Err(failure) = Box::pin(raise_fencing_tokens(target.client, args)).await {
                 failed.record(&target.bucket, incomplete(failure)).await?;
                 continue;

@@ -77,11 +77,9 @@ impl Target<'_> {
         has_keys(self.client, &self.bucket, prefix, TIMEOUT).await
     }
 
-    /// Returns whether the original may have issued fencing tokens that this cluster knows nothing of.
-    pub(super) async fn has_foreign_tokens(&self) -> bool {
-        self.original.kind == BucketKind::Linearizable
-            && self.client.status().await.ok().and_then(|status| status.cluster).as_ref()
-                != Some(&self.original.cluster)
+    /// Returns whether the original may be of another cluster, whose fencing tokens this one knows nothing of.
+    pub(super) async fn is_foreign(&self) -> bool {
+        self.client.status().await.ok().and_then(|status| status.cluster).as_ref() != Some(&self.original.cluster)
     }
 
     /// Gives the bucket the original's settings, unless it has its own. Returns those that it then has.

@@ -153,7 +153,7 @@ pub(crate) enum RowError {
     MayBeNull { column: String, cell: String },
     #[error(
         "the expiry must be a Unix time after 2001, or a date with a time zone such as 2030-01-31T12:00:00Z, got {0:?}; for a \
-         time to live, use --ttl-column"
+         time to live, use --ttl-column, and for a marker of no expiry, --null"
     )]
     NotTime(String),
     #[error(transparent)]

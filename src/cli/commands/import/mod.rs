@@ -100,7 +100,8 @@ pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
         Some(Format::Json) => print_json(&totals)?,
         _ => note(&format!("{}: {totals}", args.bucket)),
     }
-    if !args.dry_run && totals.imported > 0 && (result.is_err() || totals.incomplete || totals.rejected > 0) {
+    let has_invalid_rows = totals.rejected > totals.different + totals.duplicates;
+    if !args.dry_run && totals.imported > 0 && (result.is_err() || totals.incomplete || has_invalid_rows) {
         note(if args.overwrite { OVERWRITE_NOTE } else { REPEAT_NOTE });
     }
     if !args.dry_run && totals.imported > 0 && progress.is_unverified() {
@@ -121,7 +122,7 @@ fn check_whole(totals: &Totals) -> Result<(), Failure> {
 
     let invalid = totals.rejected - totals.different - totals.duplicates;
     let problems = [
-        (invalid, "rows rejected", "correct the lines above, then import again"),
+        (invalid, "rows rejected", "correct the causes above, then import again"),
         (
             totals.duplicates,
             "rows with a duplicate key",
@@ -162,7 +163,8 @@ async fn load_file<'a>(
     if let Ok(mut settings) = settings.await {
         let indexes = std::mem::take(&mut settings.indexes);
         target.adopt(&settings).await?;
-        target.check_skip_existing()?;
+        target.note_missing(&settings).await;
+        target.check_concurrent_writers().await?;
         indexed = target.adopt_indexes(indexes).await;
         let _ = report_limits.send(target.limits());
     }

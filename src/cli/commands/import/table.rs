@@ -79,7 +79,7 @@ impl TableReader {
             let cells = table.cells(line).map_err(|source| FileError::Syntax { line, source })?;
             table.columns = column_names(&Vec::from_iter(cells.iter().map(|cell| &*cell.text)), line)?;
         } else {
-            table.use_named_columns(&args.columns, line, sample.lines().nth(found.lines_above + 1))?;
+            table.use_named_columns(args, line, sample.lines().nth(found.lines_above + 1))?;
         }
 
         if !table.trim && table.record.len() > 1 && table.record.iter().skip(1).all(|cell| cell.starts_with(b" ")) {
@@ -92,11 +92,13 @@ impl TableReader {
     }
 
     /// Takes the header from `--columns`, so that the current record is a row.
-    fn use_named_columns(&mut self, names: &[String], line: u64, next_line: Option<&str>) -> Result<(), FileError> {
-        self.columns = column_names(&Vec::from_iter(names.iter().map(String::as_str)), line)?;
+    fn use_named_columns(&mut self, args: &FileArgs, line: u64, next_line: Option<&str>) -> Result<(), FileError> {
+        self.columns = column_names(&Vec::from_iter(args.columns.iter().map(String::as_str)), line)?;
         let pairs = self.columns.iter().zip(&self.record);
-        let repeated = pairs.filter(|(name, cell)| name.as_bytes().eq_ignore_ascii_case(cell.trim_ascii())).count();
-        if 2 * repeated > self.columns.len() {
+        let repeated = pairs.filter(|(name, cell)| name.as_bytes().eq_ignore_ascii_case(cell.trim_ascii()));
+        let repeated: Vec<&String> = repeated.map(|(name, _)| name).collect();
+        let is_key = |name: &&String| args.key.iter().flat_map(|key| key.split(',')).any(|part| part == *name);
+        if 2 * repeated.len() > self.columns.len() || repeated.iter().any(is_key) {
             return Err(FileError::DataIsHeader(line));
         }
 

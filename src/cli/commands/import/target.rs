@@ -6,7 +6,7 @@ use super::args::ImportArgs;
 use super::source::Limits;
 use crate::cli::commands::index::BucketIndexes;
 use crate::cli::export_format::{ExportedSettings, IndexDefinitions};
-use crate::cli::support::output::{Failure, note};
+use crate::cli::support::output::{Failure, note, warn};
 use crate::client::Client;
 use crate::kv::admin::{BucketView, Precondition};
 use crate::kv::{ErrorCode, Kv, ListOptions};
@@ -56,15 +56,25 @@ impl<'a> Target<'a> {
         self.view.as_ref().map(Limits::of).unwrap_or_default()
     }
 
-    /// Fails if `--skip-existing` could replace a value that a client writes between the import's read and its write.
-    pub(super) fn check_skip_existing(&self) -> Result<(), Failure> {
+    /// Warns if the import could replace a value that a client writes between its read and its write. `--skip-existing`
+    /// promises not to, and then fails.
+    pub(super) async fn check_concurrent_writers(&self) -> Result<(), Failure> {
         let setting = match self.view.as_ref().and_then(BucketView::kind) {
-            _ if !self.args.skip_existing => return Ok(()),
+            _ if self.args.overwrite => return Ok(()),
             Some(BucketKind::LastWriteWins) => "mode=lww",
             Some(BucketKind::Mergeable(DataType::Map)) => "mode=map",
             Some(BucketKind::Cache) => "role=cache",
             _ => return Ok(()),
         };
+        if !self.args.skip_existing {
+            if has_keys(self.client, self.bucket, "", self.timeout).await.unwrap_or(false) {
+                let text =
+                    format!("with {setting}, the import can replace a value that a client writes at the same moment");
+                warn("warning:", &text);
+            }
+            return Ok(());
+        }
+
         let text = format!(
             "--skip-existing cannot protect concurrent writers in {}, because with {setting} the later write wins",
             self.bucket
@@ -90,6 +100,21 @@ impl<'a> Target<'a> {
             note(&format!("note: the import would try to create index {name:?} on {spec}"));
         }
         Ok(())
+    }
+
+    /// Names the settings of an export that the bucket has not adopted.
+    pub(super) async fn note_missing(&self, settings: &ExportedSettings) {
+        if settings.is_empty() || self.view.as_ref().is_none_or(|view| self.args.dry_run && !view.configured) {
+            return;
+        }
+        let details = self.client.bucket_details(self.bucket, self.timeout).await;
+        let missing = details.map(|details| settings.missing_from(&details)).unwrap_or_default();
+        if !missing.is_empty() {
+            let (bucket, missing) = (self.bucket, missing.join(" ").replace(char::is_control, " "));
+            note(&format!(
+                "note: {bucket} keeps its own settings; for the export's, run `quorate bucket set {bucket} {missing}`"
+            ));
+        }
     }
 
     /// Gives the bucket the settings of an export, unless it has its own.

@@ -23,6 +23,7 @@ async fn full_undo_needs_a_file_and_consent_and_names_its_absolute_period() {
     let original = model.clone();
     let from = mark_start(&store, &mut followers).await;
     model.write(&cluster, "new", 2).await;
+    model.write(&cluster, "newer", 2).await;
     wait_for_points(&store, &mut followers).await;
 
     let undo = |options: &str| cluster.backup(&store, &format!("undo --bucket orders {options}"));
@@ -43,7 +44,10 @@ async fn full_undo_needs_a_file_and_consent_and_names_its_absolute_period() {
     let done = succeed(undo(&advised(&refused, "a disk that lasts").replace("FILE", file)));
     assert_eq!(advised(&stderr(&done), "the period is"), advised(&refused, "the period is"));
     expected.assert_matches(&live_rows(&cluster, "orders"));
-    assert!(std::fs::read_to_string(&saved).unwrap().contains(r#""key":"new""#));
+    let lines = std::fs::read_to_string(&saved).unwrap();
+    let (first, last) = lines.split_once('\n').unwrap();
+    assert!(first.contains(r#""key":"new""#) && first.contains(r#""export":"first""#), "{first}");
+    assert!(last.contains(r#""export":{"last":{"lines":2}}"#), "{last}");
 
     let occupied = fail(cluster.backup(&store, "restore --bucket orders --at latest"), 7, "has keys");
     succeed(

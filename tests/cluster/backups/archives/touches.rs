@@ -55,6 +55,22 @@ async fn full_undo_reverts_the_values_of_touched_keys_and_keeps_their_expiry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn write_that_only_drops_the_expiry_is_reverted_in_a_linearizable_bucket() {
+    let _cpu = cpu::shared().await;
+    let (_root, store, cluster) = start(1).await;
+    let model = Model::create(&cluster, "sessions", "linearizable", "");
+    let mut followers = [Follower::start(&cluster, &store, model.bucket)];
+    cluster.send("PUT", "sessions/same?ttl=1d", "v").await;
+    let before = live_rows(&cluster, model.bucket);
+    let from = mark_start(&store, &mut followers).await;
+    cluster.send("PUT", "sessions/same", "v").await;
+    let to = wait_for_points(&store, &mut followers).await;
+
+    assert_undo(&cluster, &store, &model, &format!("--from {from} --to {to}"), &[("same", "restored")]);
+    assert_eq!(expiry(&live_rows(&cluster, model.bucket), "same"), expiry(&before, "same"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn write_is_told_from_a_touch_that_hides_it_or_has_the_same_value() {
     let _cpu = cpu::shared().await;
     let (_root, store, cluster) = start(1).await;

@@ -110,6 +110,7 @@ async fn full_undo_splits_no_transaction_and_an_older_archive_needs_a_flag() {
     let period = format!("--from {from} --to {to}");
     let refused = fail(undo(&period), 7, "only a part of a transaction");
     assert_eq!(balances(&cluster, bucket), [-15, 12, 3]);
+    fail(undo(&format!("--accept-gap --from {from} --to now --prefix account1")), 7, "--prefix leaves out other keys");
     for _repeated in 0..2 {
         succeed(undo(advised(&refused, "stop the bucket's clients")));
         assert_eq!(balances(&cluster, bucket), [-10, 10]);

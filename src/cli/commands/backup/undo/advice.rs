@@ -13,9 +13,10 @@ use crate::protocol::types::Wall;
 
 const ACCEPT_PARTIAL: &str = "--accept-partial-transactions";
 
-/// Adds the period to a next step that names no times, such as to run the command again.
+/// Adds the period to a next step that names no times, such as to run the command again. That cannot help if the archive
+/// lacks the period.
 pub(super) fn with_period(failure: Failure, args: &UndoArgs) -> Failure {
-    if failure.next.contains("--from ") {
+    if failure.next.contains("--from ") || failure.exit == Exit::NotFound {
         return failure;
     }
     let separator = if failure.next.is_empty() { "" } else { "; " };
@@ -35,7 +36,13 @@ pub(super) fn refused(refusal: Refusal, args: &UndoArgs) -> Failure {
         Refusal::PurgeAtStart(_) => {
             (Exit::NotFound, format!("{bring_back}; to revert the purge and all else, use --accept-gap {period}"))
         }
-        Refusal::PurgeAtEnd(_) => (Exit::Usage, bring_back),
+        Refusal::PurgeAtEnd(purge) => {
+            let [from, to] = [args.from, purge.to].map(rfc3339);
+            (
+                Exit::Usage,
+                format!("{bring_back}; to revert the purge and all else, use --accept-gap --from {from} --to {to}"),
+            )
+        }
         Refusal::UncheckedTransactions => {
             (Exit::Condition, format!("use {ACCEPT_PARTIAL} {period}, which is safe if the bucket had no transactions"))
         }
@@ -53,10 +60,12 @@ pub(super) fn no_file(plan: &Plan, args: &UndoArgs) -> Failure {
     Failure::usage(text, format!("choose a FILE on a disk that lasts, and use --save FILE{consent} {}", args.period()))
 }
 
-/// Fails if the plan skips a key, which may share a transaction with one that it reverts.
+/// Fails if the plan or its prefix leaves out a key, which may share a transaction with one that it reverts.
 pub(super) fn check_whole(plan: &Plan, start: &Point<'_>, args: &UndoArgs) -> Result<(), Failure> {
     let period = args.period();
-    let (cause, remedy) = if plan.changed_since > 0 {
+    let (cause, remedy) = if !args.prefix.is_empty() {
+        ("--prefix leaves out other keys".to_owned(), format!("to revert them too, omit it and use {period}"))
+    } else if plan.changed_since > 0 {
         let since = rfc3339(start.covers);
         let from = rfc3339(args.from);
         (

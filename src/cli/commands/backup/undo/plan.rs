@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use crate::cli::backup::BackupError;
 use crate::cli::backup::archive::{KeyPlan, Period, Timeline, Undo, Verdict};
+use crate::cli::export_format::Boundary;
 use crate::cli::support::output::Failure;
 use crate::platform::env::Env;
 use crate::protocol::types::Wall;
@@ -93,14 +94,30 @@ pub(super) fn save_replaced(undo: &Undo, timeline: &Timeline<'_>, path: &Path, e
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(cannot_save)?;
     let mut file = BufWriter::new(file);
 
+    // As in an export, marks on the first and the last line reveal a file that was cut short.
+    let mut write = |mut line: serde_json::Value, mark: Option<Boundary>| {
+        if let Some(mark) = mark {
+            line["bucket"]["export"] = serde_json::json!(mark);
+        }
+        writeln!(file, "{line}").map_err(cannot_save)
+    };
+    let mut newest = None;
+    let mut lines = 0;
+
     let now = env.clock.wall();
     for history in timeline.histories() {
         let history = history.map_err(BackupError::Local)?;
         let key = undo.plan(timeline, &history, now).map_err(BackupError::Local)?;
         if key.is_some_and(|key| key.verdict == Verdict::Revert && !key.expected.values.is_empty()) {
             let line = history.export_of(history.events.last()).map_err(BackupError::Local)?;
-            writeln!(file, "{line}").map_err(cannot_save)?;
+            if let Some(previous) = newest.replace(line) {
+                write(previous, (lines == 1).then_some(Boundary::First))?;
+            }
+            lines += 1;
         }
+    }
+    if let Some(last) = newest {
+        write(last, (lines > 1).then_some(Boundary::Last { lines }))?;
     }
 
     // The file's name lasts only once its directory is flushed too.
