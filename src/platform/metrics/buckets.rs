@@ -86,37 +86,10 @@ impl RequestTotals {
     }
 }
 
-/// The upper bounds of the classes of time between a write and a read of its key.
-pub(crate) const READ_AGES: [Duration; 6] = {
-    let ms = Duration::from_millis;
-    [ms(32), ms(64), ms(128), ms(256), ms(512), ms(1024)]
-};
-
-/// One read in the sample of `node.staleness.sample`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ReadSample {
-    /// The time since the key's latest write, or `None` if it has had none.
-    pub(crate) age: Option<Duration>,
-    /// Whether the read missed a write, if it was weak and so was checked.
-    pub(crate) is_stale: Option<bool>,
-}
-
-/// Counts of a bucket's sampled reads.
-#[derive(Debug, Default)]
-struct SampleTotals {
-    /// The reads in each class of [`READ_AGES`], and then all others.
-    ages: [u64; READ_AGES.len() + 1],
-    /// Without the ages beyond the last class.
-    age_sum: Duration,
-    checked: u64,
-    stale: u64,
-}
-
 /// The values of the series with one `bucket` label.
 #[derive(Debug, Default)]
 pub(crate) struct BucketSeries {
     pub(crate) requests: RequestTotals,
-    samples: SampleTotals,
     pub(crate) keys: u64,
     /// The bucket's size in the cluster as a share of its `max_bytes`, or zero without one.
     pub(crate) quota_used: f64,
@@ -141,26 +114,12 @@ impl BucketMetrics {
         self.0.lock()
     }
 
+    /// Adds requests to a bucket's series, or to those of the other buckets if too many have their own.
     pub(crate) fn add(&self, bucket: &str, requests: &RequestTotals) {
-        self.update(bucket, |series| series.requests.add(requests));
-    }
-
-    pub(crate) fn add_sample(&self, bucket: &str, ReadSample { age, is_stale }: ReadSample) {
-        let class = READ_AGES.partition_point(|bound| age.is_none_or(|age| *bound < age));
-        self.update(bucket, |BucketSeries { samples, .. }| {
-            samples.ages[class] += 1;
-            samples.age_sum += age.filter(|_| class < READ_AGES.len()).unwrap_or_default();
-            samples.checked += u64::from(is_stale.is_some());
-            samples.stale += u64::from(is_stale == Some(true));
-        });
-    }
-
-    /// Changes a bucket's series, or those of the other buckets if too many have their own.
-    fn update(&self, bucket: &str, change: impl FnOnce(&mut BucketSeries)) {
         let mut series = self.series();
         let is_named = series.len() <= Self::MAX_NAMED || series.contains_key(bucket);
         let label = if is_named { bucket } else { StoreMetrics::OTHERS };
-        change(series.entry(label.to_owned()).or_default());
+        series.entry(label.to_owned()).or_default().requests.add(requests);
     }
 }
 
@@ -170,7 +129,7 @@ fn counter(total: u64, mut encoder: MetricEncoder<'_>) -> fmt::Result {
     encoder.encode_counter::<NoLabelSet, u64, u64>(&total, None)
 }
 
-const FAMILIES: [(&str, &str, MetricType, Encode); 11] = [
+const FAMILIES: [(&str, &str, MetricType, Encode); 8] = [
     ("bucket_reads", "Reads that clients sent to this node, by bucket.", MetricType::Counter, |series, encoder| {
         counter(series.requests.reads, encoder)
     }),
@@ -204,33 +163,6 @@ const FAMILIES: [(&str, &str, MetricType, Encode); 11] = [
             let count = requests.latencies.iter().sum();
             encoder.encode_histogram::<NoLabelSet>(sum, count, &requests.histogram(), None)
         },
-    ),
-    (
-        "bucket_read_after_write_seconds",
-        "Time from a key's latest write to a sampled read of it, by bucket. The sum omits times beyond the last bound.",
-        MetricType::Histogram,
-        |BucketSeries { samples, .. }, mut encoder| {
-            let bounds = READ_AGES.iter().map(Duration::as_secs_f64).chain([f64::INFINITY]);
-            let histogram: Vec<_> = bounds.zip(samples.ages).collect();
-            encoder.encode_histogram::<NoLabelSet>(
-                samples.age_sum.as_secs_f64(),
-                samples.ages.iter().sum(),
-                &histogram,
-                None,
-            )
-        },
-    ),
-    (
-        "bucket_checked_reads",
-        "Weak reads that were compared with the other replicas after the response, by bucket.",
-        MetricType::Counter,
-        |series, encoder| counter(series.samples.checked, encoder),
-    ),
-    (
-        "bucket_stale_reads",
-        "Checked reads that missed a newer version, by bucket.",
-        MetricType::Counter,
-        |series, encoder| counter(series.samples.stale, encoder),
     ),
     ("bucket_keys", "Keys with a value on this node, by bucket.", MetricType::Gauge, |series, mut encoder| {
         encoder.encode_gauge(&i64::try_from(series.keys).unwrap_or(i64::MAX))
