@@ -31,7 +31,7 @@ export const editing = (put, seen, { origin }) => (now) => {
   if (put.ttl || liveOf(seen).length === 0) return put;
   const ends = liveOf(liveOf(now).length ? now : seen).map(({ expires_at }) => (expires_at ? new Date(expires_at) : Infinity));
   const left = Math.ceil((Math.max(...ends) - Date.now()) / 1000);
-  if (liveOf(now).length === 0 && left !== Infinity) {
+  if (liveOf(now).length === 0) {
     throw expired('The value has expired or was deleted since you read it. To store your draft anyway, give it a TTL.');
   }
   const ttl = left > MAX_TTL_S ? 'never' : `${Math.max(1, left)}s`;

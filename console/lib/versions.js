@@ -34,8 +34,11 @@ export function missedWrite(read, copies, writes, isLww) {
   const acknowledged = writes.filter((write) => write.dot && (holders(write).length > 0 || known.length < copies.length));
   const statusOf = (write) => {
     if (acknowledged.includes(write)) return 'acknowledged';
-    if (writes.some(({ error, value }) => error?.problem?.outcome === 'unknown' && !error.problem.wasRefused && value === write.value)) return 'failed';
-    return holders(write).length > copies.length / 2 ? 'majority' : 'unknown';
+    const hasMajority = holders(write).length > copies.length / 2;
+    const hasFailed = writes.some(({ error, value }) => error?.problem?.outcome === 'unknown' && !error.problem.wasRefused && value === write.value);
+    // A failed write has no dot, so one that a majority has may be another client's with the same text.
+    if (hasFailed) return hasMajority ? 'unknown' : 'failed';
+    return hasMajority ? 'majority' : 'unknown';
   };
 
   const missed = [...acknowledged, ...known.flatMap(writesOf)].filter(isMissed).map((write) => ({ status: statusOf(write), nodes: holders(write) }));

@@ -79,7 +79,8 @@ function Versions({ id, label, settings, canWrite, object, onChange }) {
         if (siblings.length === 0) return mayCreate(warning);
         return ask(siblings.length > 1 ? 'Resolve' : 'Overwrite', `replaces ${all}`, warning);
       },
-      () => edit(id, object, editing(put, object, settings)),
+      // Nothing else keeps a creation from replacing a rival's value there.
+      () => edit(id, settings.mode === 'lww' && siblings.length === 0 ? null : object, editing(put, object, settings)),
     );
   const keep = (sibling) => {
     const effect = `keeps ${quote(sibling)}, written ${dateTime(sibling.written_at)}, and removes ${count(siblings.length - 1, 'other sibling')}`;

@@ -40,10 +40,11 @@ export function SettingsForm({ settings, onReload, onClose }) {
   const inherited = (name) => (name === 'max_siblings' ? settings[name] : bytes(settings[name]));
   const limit = (name) => html`<${TextField} placeholder=${settings.defaults.includes(name) ? inherited(name) : 'default'} ...${bind(name)} />`;
   const counts = Array.from({ length: settings.placement.total }, (_, index) => String(index + 1));
+  const levels = LEVELS.filter((level) => ({ two: 2, three: 3 }[level] ?? 0) <= counts.length || [settings.r, settings.w].includes(level));
   return html`<form class="stack" aria-label="Change settings" onSubmit=${submitting(save)}>
     <div class="pairs">
-      <${SelectField} options=${[...LEVELS, ...counts]} ...${bind('r')} />
-      <${SelectField} options=${[...LEVELS, 'any', ...counts]} ...${bind('w')} />
+      <${SelectField} options=${[...levels, ...counts]} ...${bind('r')} />
+      ${settings.mode !== 'linearizable' && html`<${SelectField} options=${[...levels, 'any', ...counts]} ...${bind('w')} />`}
     </div>
     <${Guarantee} settings=${{ ...settings, r: bind('r').value, w: bind('w').value }} />
     <div class="pairs">
@@ -63,10 +64,13 @@ function Guarantee({ settings }) {
   const { r, w, mode, role, sloppy, placement } = settings;
   const replicas = Object.values(placement.replicas).filter(Boolean);
   if (role === 'cache') return html`<${Notice} title="A cache can return an old value at any level" />`;
-  if (mode === 'linearizable') return html`<${Notice} title="Every write needs a majority">Only a read at level one can be stale.<//>`;
+  if (mode === 'linearizable') {
+    const isWeak = ['one', 'local_one', '1'].includes(r);
+    return html`<${Notice} tone=${isWeak ? 'warn' : 'good'} title=${GUARANTEES[isWeak ? 'nowhere' : 'everywhere']}>Every write needs a majority.<//>`;
+  }
   const overlap = overlapOf(settings, replicas);
-  const survives = (level) => count(tolerated(level, replicas), 'replica');
+  const survives = (level) => (tolerated(level, replicas) ? `work with any ${count(tolerated(level, replicas), 'replica')} down` : 'can fail with one replica down');
   return html`<${Notice} tone=${overlap === 'everywhere' ? 'good' : 'warn'} title=${GUARANTEES[overlap]}>
-    ${sloppy ? 'With sloppy quorums, fallback nodes count in place of replicas.' : `Of N = ${placement.total}, reads work with any ${survives(r)} down, and writes with any ${survives(w)} down.`}
+    ${sloppy ? 'With sloppy quorums, fallback nodes count in place of replicas.' : `Of N = ${placement.total}, reads ${survives(r)}, and writes ${survives(w)}.`}
   <//>`;
 }

@@ -66,7 +66,8 @@ describe('edits', () => {
 
   test('saving a value that has expired warns, and keeps the draft', async (page) => {
     for (const bucket of Object.keys(KINDS)) {
-      await cluster.put(bucket, 'expired', 'old', { 'Quorate-TTL': '1h', 'Content-Type': 'a/b' });
+      // One of the values is permanent when the page reads it.
+      await cluster.put(bucket, 'expired', 'old', { 'Content-Type': 'a/b', ...(bucket !== 'siblings' && { 'Quorate-TTL': '1h' }) });
       await draft(page, bucket, 'expired', 'new');
       await touch(`${bucket}/expired`, '1ms');
       await eventually('the value has expired', async () => (await values(`${bucket}/expired`)).length === 0);
@@ -95,6 +96,16 @@ describe('edits', () => {
     await confirm(page, 'Resolve');
     await see(page.getByRole('alert'), 'That sibling has expired');
     assert.deepEqual(await values('siblings/two'), ['permanent']);
+  });
+
+  test("creating a key in an lww bucket keeps a rival's value", async (page) => {
+    await visit(page, 'lww', 'created');
+    await click(page, 'Create');
+    await fill(page, 'Value', 'mine');
+    await cluster.put('lww', 'created', 'rival');
+    await click(page, 'Save');
+    await see(page.getByRole('alert'), 'created exists');
+    assert.deepEqual(await values('lww/created'), ['rival']);
   });
 
   test('the editor is busy while a save is slow', async (page) => {
@@ -225,5 +236,11 @@ describe('edits', () => {
       assert.deepEqual(await stored(bucket), { ...earlier, ttl: '3h' });
     }
     assert.deepEqual(await values('plain/k'), ['v']);
+
+    await edit('linearizable');
+    await see(page, 'A read sees every write');
+    await page.getByRole('combobox', { name: 'r', exact: true }).selectOption('local_one');
+    await see(page, 'A read can miss an acknowledged write');
+    assert.equal(await page.getByRole('combobox', { name: 'w', exact: true }).count(), 0);
   });
 });

@@ -57,8 +57,8 @@ describe('TLS and tokens in two regions', () => {
     await page.getByText('Settings', { exact: true }).click();
     for (const [r, w, promise, down, saved] of [
       ['one', 'quorum', 'A read can miss an acknowledged write', /any 2 replicas down.*any 1 replica down/, 'do not overlap'],
-      ['local_quorum', 'local_quorum', "can miss another region's", /any 0 replicas down/, 'overlap in one region only'],
-      ['local_one', 'each_quorum', 'A read sees every write', /writes with any 0/, 'overlap'],
+      ['local_quorum', 'local_quorum', "can miss another region's", /reads can fail with one/, 'overlap in one region only'],
+      ['local_one', 'each_quorum', 'A read sees every write', /writes can fail with one/, 'overlap'],
     ]) {
       await click(page, 'Change settings');
       for (const [name, level] of Object.entries({ r, w })) await page.getByRole('combobox', { name, exact: true }).selectOption(level);
