@@ -149,23 +149,21 @@ fn tune_rejects_local_levels_if_reads_follow_writes_from_another_region() {
     let cluster = Cluster::with_flags(&["--wan=400ms", "--staleness-sample=100%"]);
     expect_exit(0, cluster.base, &["bucket", "set", "orders", "r=local_quorum", "w=local_quorum", "--timeout", "30s"]);
 
-    let write_and_read = async {
-        let [eu, us] = [cluster.base, cluster.base + 30].map(|port| {
-            let client = Client::new(ClientConfig::new([format!("127.0.0.1:{port}")]), Env::real()).unwrap();
-            BucketHandle::new(client, "orders").unwrap().timeout(Duration::from_secs(10)).level(Level::LocalQuorum)
-        });
-        let mut stale = 0;
-        for key in (0..40).map(|key: u32| key.to_string()) {
-            eu.put(&key, "v").await.unwrap();
-            stale += u32::from(us.get(&key).await.unwrap().is_none());
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _entered = runtime.enter();
+    let [eu, us] = [cluster.base, cluster.base + 30].map(|port| {
+        let client = Client::new(ClientConfig::new([format!("127.0.0.1:{port}")]), Env::real()).unwrap();
+        BucketHandle::new(client, "orders").unwrap().timeout(Duration::from_secs(10)).level(Level::LocalQuorum)
+    });
+    let mut keys = (0_u32..).map(|key| key.to_string());
+    // The first checks can time out while their connections are set up.
+    until("the nodes have found stale reads", || {
+        for key in keys.by_ref().take(5) {
+            runtime.block_on(eu.put(&key, "v")).unwrap();
+            runtime.block_on(us.get(&key)).unwrap();
         }
-        stale
-    };
-    let stale = tokio::runtime::Runtime::new().unwrap().block_on(write_and_read);
-    assert!(stale > 0, "no read was stale");
-    until("the nodes have checked the reads", || {
-        let found = cluster.metric("quorate_bucket_stale_reads_total{bucket=\"orders\"");
-        if found >= f64::from(stale) { Ok(()) } else { Err(format!("{found} of {stale}")) }
+        let found = cluster.metric("quorate_staleness_stale_reads_total");
+        if found >= 20.0 { Ok(()) } else { Err(found.to_string()) }
     });
 
     let lab = Lab::new("");
@@ -180,10 +178,7 @@ fn tune_rejects_local_levels_if_reads_follow_writes_from_another_region() {
     // Even a wrong description of the workload cannot hide what the nodes have seen.
     let answer = json(&cluster.tune(&lab, 0, &format!("{flags} --read-after-write 0%")));
     let results: Value = serde_json::from_str(&lab.file("results.json")).unwrap();
-    assert!(
-        is_rejected_as_stale(&answer) && number(&results, "/settings/0/stale/count") >= f64::from(stale),
-        "{results}"
-    );
+    assert!(is_rejected_as_stale(&answer) && number(&results, "/settings/0/stale/count") >= 20.0, "{results}");
 }
 
 #[test]

@@ -90,7 +90,8 @@ def cluster(binary: str, scenario: Scenario, first_port: int, directory: Path) -
             command = [binary, "server", f"--name=n{number}", f"--data-dir=n{number}", "--enable-faults"]
             for offset, listener in enumerate(["client", "admin", "peer"]):
                 command.append(f"--{listener}-listen=127.0.0.1:{port + offset}")
-            for setting in [f"seeds={seeds}", f"region={region}", "disk_reserve=64MiB", "staleness.sample=100%"]:
+            sample = ["staleness.sample=100%"] if scenario.reads_follow_writes else []
+            for setting in [f"seeds={seeds}", f"region={region}", "disk_reserve=64MiB", *sample]:
                 command.append(f"--set=node.{setting}")
             with (directory / f"n{number}.log").open("wb") as log:
                 process = subprocess.Popen(command, cwd=directory, stdout=log, stderr=log)
@@ -243,6 +244,9 @@ class Application:
 def tune(binary: str, scenario: Scenario, node: Node, seconds: int, directory: Path) -> list[Document]:
     """Returns the lab's results for the settings to compare, with the advised one first."""
     command = [binary, "lab", "tune", "app", f"--endpoint={node.endpoint}", f"--stale={STALE_LIMIT:.1%}", "-o", "json"]
+    if not scenario.reads_follow_writes:
+        # The warm-up has too few samples to show that.
+        command.append("--read-after-write=0%")
     if scenario.lost:
         command += ["--survive=region", f"--duration={seconds}s", f"--fault=crash {scenario.lost} at 0s for {seconds}s"]
     else:

@@ -33,6 +33,9 @@ pub(crate) struct Results {
     /// The losses that `tune` has required a setting to survive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) required: Option<Survival>,
+    /// Whether a stale share comes from a real cluster's samples.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    includes_samples: bool,
     pub(crate) spec: Spec,
     pub(crate) settings: Vec<Measurement>,
 }
@@ -48,7 +51,17 @@ impl Results {
         let complete = settings.len() == planned;
         let simulated_flush = (engine == Engine::Sim).then_some(spec.disk.flush);
         let quorate_version = env!("CARGO_PKG_VERSION").into();
-        Self { quorate_version, engine, complete, simulated_flush, required: None, spec, settings }.ranked()
+        Self {
+            quorate_version,
+            engine,
+            complete,
+            simulated_flush,
+            required: None,
+            includes_samples: false,
+            spec,
+            settings,
+        }
+        .ranked()
     }
 
     /// Parses the `results.json` of any release.
@@ -98,9 +111,10 @@ impl Results {
     /// Raises the stale shares to those that real nodes have `observed` with the `current` setting, in all regions or in one.
     /// That applies to the current setting and the weaker ones.
     pub(crate) fn include_observed(&mut self, current: QuorumSetting, observed: impl Fn(Option<&str>) -> Proportion) {
-        let raise = |stale: &mut Proportion, observed: Proportion| {
+        let mut raise = |stale: &mut Proportion, observed: Proportion| {
             if observed.count > 0 && observed.share > stale.share {
                 *stale = observed;
+                self.includes_samples = true;
             }
         };
         // The nodes' check also counts writes that are not acknowledged yet, which cannot make such a setting stale.
@@ -147,6 +161,11 @@ impl Results {
         for fault in faults {
             let by = fault.by.map(|by| format!(" by {by}")).unwrap_or_default();
             sentences.push(format!("Fault: {} at {} for {}{by}.", fault.label(), fault.at, fault.duration));
+        }
+        if self.includes_samples {
+            let text = "STALE of the current and weaker settings is at least the share in the nodes' samples, which also \
+                        count writes that were not yet acknowledged.";
+            sentences.push(text.to_owned());
         }
         if !self.complete {
             sentences.push("The run stopped early, so some settings are missing.".to_owned());

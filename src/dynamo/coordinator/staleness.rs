@@ -33,7 +33,11 @@ impl Coordinator {
     /// Counts a read that cannot have missed an acknowledged write.
     pub(crate) fn sample_fresh_read(&self, id: &ObjectId, read: &CoordinatedRead) {
         let age = age_of(read.object.as_deref(), self.inner.peers.clock().now().estimate());
-        self.inner.metrics.buckets.add_sample(id.bucket.as_str(), ReadSample { age, is_stale: None });
+        self.inner.metrics.buckets.add_sample(
+            id.bucket.as_str(),
+            ReadSample { age, is_stale: None },
+            self.inner.env.clock.now(),
+        );
     }
 
     /// Compares a read's result with the other replicas in the background, and counts the outcome under `level`.
@@ -56,11 +60,15 @@ impl Coordinator {
             let answer = answer.as_deref().unwrap_or(&nothing);
             let copies = || replies.iter().filter_map(copy_in);
             let is_stale = copies().any(|copy| changes_answer(answer, copy, &located.rules, now));
-            let incomplete = replies.iter().any(|reply| matches!(reply, ReplicaReply::NoVote(_)));
-            this.inner.metrics.staleness.record(level, is_stale, incomplete);
+            let silent = replies.iter().filter(|reply| matches!(reply, ReplicaReply::NoVote(_))).count();
+            this.inner.metrics.staleness.record(level, is_stale, silent > 0);
 
+            // Without most replies, the read would count as fresh and late only because its write went unnoticed.
+            if !is_stale && 2 * silent > replies.len() {
+                return;
+            }
             let sample = ReadSample { age: age_of(copies().chain([answer]), answered_at), is_stale: Some(is_stale) };
-            this.inner.metrics.buckets.add_sample(bucket.as_str(), sample);
+            this.inner.metrics.buckets.add_sample(bucket.as_str(), sample, this.inner.env.clock.now());
         });
     }
 

@@ -64,7 +64,7 @@ pub(crate) use snapshots::{SNAPSHOT_ID, unknown_snapshot};
 pub use snapshots::{
     SnapshotAdmin, SnapshotBegun, SnapshotMember, SnapshotRequest, SnapshotView, SnapshotsView, UnreachableMember,
 };
-pub use staleness::{StalenessCounts, StalenessView};
+pub use staleness::{BucketSamples, ReadSamples, StalenessCounts, StalenessView};
 pub use status::{
     Addresses, ChangeView, HealthWarning, MemberView, Members, NodeView, OlderRing, OwnerView, Owners, PartitionView,
     RingView, Status,

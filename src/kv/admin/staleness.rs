@@ -18,6 +18,33 @@ pub struct StalenessView {
     pub total: StalenessCounts,
     /// Counts for each consistency level that has samples. Numeric levels above 3 are grouped as `count`.
     pub levels: BTreeMap<String, StalenessCounts>,
+    /// The sampled reads of each bucket that has any, whatever their level.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub buckets: BTreeMap<String, BucketSamples>,
+}
+
+/// The sampled reads of one bucket.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct BucketSamples {
+    /// Those since the node started.
+    pub total: ReadSamples,
+    /// Those of the last one to two minutes.
+    pub recent: ReadSamples,
+}
+
+/// How soon sampled reads followed a write, and how many missed one.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ReadSamples {
+    /// All sampled reads.
+    pub sampled: u64,
+    /// Those that came at most this many milliseconds after the start of a write to their key.
+    pub after_write_ms: BTreeMap<String, u64>,
+    /// The weak ones, which were compared with the other replicas.
+    pub checked: u64,
+    /// Those that missed a newer version.
+    pub stale: u64,
 }
 
 /// Outcomes of sampled reads.

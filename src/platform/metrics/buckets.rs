@@ -11,6 +11,8 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use super::StoreMetrics;
+use super::read_samples::{ReadSample, SampleHistory};
+use crate::protocol::types::Mono;
 use crate::protocol::types::sync::Mutex;
 
 /// Number of latency classes. The first ends at [`FASTEST_US`], each later one at twice the one before, and the last never.
@@ -90,6 +92,8 @@ impl RequestTotals {
 #[derive(Debug, Default)]
 pub(crate) struct BucketSeries {
     pub(crate) requests: RequestTotals,
+    /// For `GET /admin/staleness`.
+    pub(crate) samples: SampleHistory,
     pub(crate) keys: u64,
     /// The bucket's size in the cluster as a share of its `max_bytes`, or zero without one.
     pub(crate) quota_used: f64,
@@ -114,12 +118,20 @@ impl BucketMetrics {
         self.0.lock()
     }
 
-    /// Adds requests to a bucket's series, or to those of the other buckets if too many have their own.
     pub(crate) fn add(&self, bucket: &str, requests: &RequestTotals) {
+        self.update(bucket, |series| series.requests.add(requests));
+    }
+
+    pub(crate) fn add_sample(&self, bucket: &str, sample: ReadSample, now: Mono) {
+        self.update(bucket, |series| series.samples.add(sample, now));
+    }
+
+    /// Changes a bucket's series, or those of the other buckets if too many have their own.
+    fn update(&self, bucket: &str, change: impl FnOnce(&mut BucketSeries)) {
         let mut series = self.series();
         let is_named = series.len() <= Self::MAX_NAMED || series.contains_key(bucket);
         let label = if is_named { bucket } else { StoreMetrics::OTHERS };
-        series.entry(label.to_owned()).or_default().requests.add(requests);
+        change(series.entry(label.to_owned()).or_default());
     }
 }
 

@@ -15,9 +15,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Metric, Registry};
 
-#[cfg(feature = "cli")]
-pub(crate) use buckets::READ_AGES;
-pub(crate) use buckets::{BucketMetrics, LATENCY_CLASSES, ReadSample, RequestTotals};
+pub(crate) use buckets::{BucketMetrics, LATENCY_CLASSES, RequestTotals};
 pub use groups::RepairMetrics;
 pub(crate) use groups::{
     CollectMetrics, GossipMetrics, LayoutMetrics, ListMetrics, PeerMetrics, QuorumMetrics, ReplicaMetrics,
@@ -27,6 +25,7 @@ pub use hints::HintDropReason;
 pub(crate) use hints::HintMetrics;
 pub(crate) use invariants::Breach;
 pub(crate) use process::process_bytes;
+pub(crate) use read_samples::{READ_AGES_MS, ReadSample, SampleTotals};
 pub use requests::OutcomeLabel;
 pub(crate) use requests::{HttpMetrics, OperationMetrics, SessionMetrics};
 pub(crate) use store::StoreMetrics;
@@ -45,6 +44,7 @@ mod hints;
 mod indexes;
 mod invariants;
 mod process;
+mod read_samples;
 mod redis;
 mod relay;
 mod requests;

@@ -9,7 +9,7 @@ use crate::cli::support::connect::{admin_and_data_client, member_clients};
 use crate::cli::support::output::{Exit, Failure, note};
 use crate::cli::support::series::Series;
 use crate::client::Client;
-use crate::kv::admin::BucketDetails;
+use crate::kv::admin::{BucketDetails, BucketSamples, ReadSamples};
 use crate::kv::usage::{BucketStatistics, HotView};
 use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
@@ -41,23 +41,8 @@ pub(super) struct MemberReport {
     pub(super) commit_time: Option<Duration>,
     /// The bucket's requests that the member has received since it started.
     pub(super) requests: f64,
-    pub(super) samples: ReadSamples,
-}
-
-/// The bucket's reads that a member has sampled since it started. A member of release 0.8.0 reports none.
-pub(super) struct ReadSamples {
-    /// The number of reads up to each time after a write, as [`Series::buckets`] returns it.
-    ages: BTreeMap<u64, f64>,
-    pub(super) checked: u64,
-    pub(super) stale: u64,
-}
-
-impl ReadSamples {
-    /// Counts the reads that came at most `age` after a write. `Duration::MAX` counts all.
-    pub(super) fn not_older_than(&self, age: Duration) -> u64 {
-        let bound = if age == Duration::MAX { f64::INFINITY } else { age.as_secs_f64() };
-        self.ages.get(&bound.to_bits()).map_or(0, |count| *count as u64)
-    }
+    /// `None` if it has sampled no read of the bucket, as on release 0.8.0.
+    samples: Option<BucketSamples>,
 }
 
 impl ClusterReports {
@@ -100,13 +85,20 @@ impl ClusterReports {
         Ok(Self { bucket: details, regions, statistics, hot, members: members.into_iter().flatten().collect() })
     }
 
-    /// Returns the stale share of the checked reads, in one region or in all.
+    /// Returns the members' samples, in one region or in all.
+    pub(super) fn samples(&self, region: Option<&str>, only_recent: bool) -> impl Iterator<Item = &ReadSamples> {
+        let members = self.members.iter().filter(move |member| region.is_none_or(|region| member.region == region));
+        let samples = members.filter_map(|member| member.samples.as_ref());
+        samples.map(move |samples| if only_recent { &samples.recent } else { &samples.total })
+    }
+
+    /// Returns the stale share of all checked reads, or of the recent ones if that is higher.
     pub(super) fn stale_reads(&self, region: Option<&str>) -> Proportion {
-        let members = self.members.iter().filter(|member| region.is_none_or(|region| member.region == region));
-        let add =
-            |(stale, checked), member: &MemberReport| (stale + member.samples.stale, checked + member.samples.checked);
-        let (stale, checked) = members.fold((0, 0), add);
-        Proportion::new(stale, checked)
+        let [total, recent] = [false, true].map(|only_recent| {
+            let samples = || self.samples(region, only_recent);
+            Proportion::new(samples().map(|own| own.stale).sum(), samples().map(|own| own.checked).sum())
+        });
+        if recent.share > total.share { recent } else { total }
     }
 }
 
@@ -135,11 +127,7 @@ impl MemberReport {
             round_trips,
             commit_time: Duration::try_from_secs_f64(commits("sum") / commits("count")).ok(),
             requests: requests("quorate_bucket_reads_total") + requests("quorate_bucket_writes_total"),
-            samples: ReadSamples {
-                ages: series.buckets("quorate_bucket_read_after_write_seconds", &[("bucket", bucket.as_str())]),
-                checked: requests("quorate_bucket_checked_reads_total") as u64,
-                stale: requests("quorate_bucket_stale_reads_total") as u64,
-            },
+            samples: client.staleness().await.ok().and_then(|mut view| view.buckets.remove(bucket.as_str())),
         })
     }
 }

@@ -241,7 +241,9 @@ impl Inputs {
 
     fn reads_after_writes(&self, reports: &ClusterReports, traffic: Option<&Traffic>) -> Found<Share> {
         let timing = ReadTiming::of(reports, &self.spec, self.current_setting(reports));
-        let share = timing.share(traffic);
+        // The nodes also sample the reads that a client sends before a put.
+        let share = timing.share() * traffic.map_or(1.0, Traffic::all_reads_per_read);
+        let share = Share { percent: (share.min(1.0) * 10_000.0).ceil() / 100.0 };
         let Proportion { count, samples, .. } = timing.close;
         if samples == 0 {
             return Found::default(
@@ -250,12 +252,9 @@ impl Inputs {
             );
         }
 
-        let when = if timing.window == Duration::MAX {
-            "soon after".into()
-        } else {
-            format!("within {} of", Time(timing.window))
-        };
-        Found::in_cluster(share, format!("at most; {count} of {samples} sampled reads came {when} a write"))
+        let period = if timing.is_recent { "recent samples" } else { "samples since the nodes started" };
+        let window = Time(timing.window);
+        Found::in_cluster(share, format!("{count} of {samples} {period} came within {window} of a write"))
     }
 }
 

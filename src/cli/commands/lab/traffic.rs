@@ -65,11 +65,6 @@ impl Traffic {
         (self.reads + self.writes) as f64 / self.seconds as f64
     }
 
-    /// Returns the writes per second to the key of an average request.
-    pub(super) fn writes_per_key(&self) -> f64 {
-        self.writes as f64 / self.seconds as f64 * self.collision_chance
-    }
-
     /// Returns the reads that the nodes count for each one of the application.
     pub(super) fn all_reads_per_read(&self) -> f64 {
         (self.all_reads as f64 / self.reads.max(1) as f64).max(1.0)
@@ -77,7 +72,7 @@ impl Traffic {
 
     /// Returns one second of requests to equally busy keys.
     #[cfg(test)]
-    pub(super) fn even(reads: u64, writes: u64, keys: u64) -> Self {
+    fn even(reads: u64, writes: u64, keys: u64) -> Self {
         let collision_chance = 1.0 / keys as f64;
         Self { reads, all_reads: reads, writes, seconds: 1, is_raw: false, keys, hottest_share: None, collision_chance }
     }
