@@ -38,14 +38,16 @@ impl Version {
     /// across a purge, so each generation of the bucket adds the greatest difference between two clocks.
     ///
     /// If the lost cluster was itself restored, its versions were ahead of the clock in that way. A backup's restore
-    /// therefore adds its own time, `restored_at`, and so gains the whole life of the lost cluster.
+    /// therefore adds a multiple of its own time, `restored_at`, and so gains that multiple of the lost cluster's life.
     pub(crate) fn floor_after_restore(
         ballot: Stamp,
         generation: u64,
         max_clock_drift: Duration,
         restored_at: Wall,
     ) -> u64 {
-        ballot.0 + Stamp::at(Wall(restored_at.0 + generation * max_clock_drift.as_millis() as u64)).0
+        // This outruns a cluster that did little but purge, and leaves room in a stamp for four centuries.
+        const LEAD: u64 = 16;
+        ballot.0 + Stamp::at(Wall(LEAD * restored_at.0 + generation * max_clock_drift.as_millis() as u64)).0
     }
 
     /// Returns the version as a number.

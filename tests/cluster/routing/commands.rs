@@ -23,7 +23,7 @@ async fn import_and_bench_route_unless_told_otherwise() {
         (forwarded(&nodes) - forwarded_before, written.count())
     };
     let bench = "bench --bucket b --keys 100 --clients 4 --warmup 0s --duration 200ms";
-    for line in ["import b rows.jsonl --key id", bench] {
+    for line in ["import b rows.jsonl --key id --overwrite", bench] {
         // The bench's two trial requests precede discovery.
         assert!(matches!(run(line), (0..=2, 4)), "{line}");
         assert!(matches!(run(&format!("{line} --no-routing")), (10.., 1)), "{line}");
