@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use quorate::dynamo::cluster::JoinState;
 use quorate::dynamo::replica::Reserve;
-use quorate::kv::admin::NodeView as _;
 use quorate::node::{Builder, Config, Node, NodeConfig};
 use quorate::platform::storage::Durability;
 use tempfile::TempDir;

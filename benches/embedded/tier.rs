@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use quorate::kv::admin::{FaultAdmin as _, FaultKind, FaultRequest};
+use quorate::kv::admin::{FaultKind, FaultRequest};
 use quorate::node::NodeConfig;
 use quorate::{BucketHandle, Bytes, Level, NearCache, Node};
 use serde_json::json;

@@ -318,7 +318,7 @@ impl Client {
         self.admin_post("/admin/layout/abort", request, false).await
     }
 
-    /// Removes lost members without consensus; see [`LayoutAdmin::force`](crate::kv::admin::LayoutAdmin::force).
+    /// Removes lost members without consensus, after a majority of the Paxos acceptors is lost.
     pub async fn force_layout(&self, request: &ForceRequest) -> Result<LayoutChangeStarted, Error> {
         self.admin_post("/admin/layout/force", request, false).await
     }
@@ -401,8 +401,8 @@ impl Client {
         decode_json(&self.execute(Route::Admin(&self.inner.admin[..1]), request, MAX_TIMEOUT, false, false).await?)
     }
 
-    /// Vouches for the clock of the node at the first admin endpoint; see
-    /// [`NodeView::confirm_clock`](crate::kv::admin::NodeView::confirm_clock).
+    /// Vouches for the clock of the node at the first admin endpoint, so that it serves requests that involve an expiry
+    /// without a majority of the members. That lasts until it restarts or its clock steps.
     pub async fn confirm_clock(&self, confirmation: &ClockConfirmation) -> Result<ConfirmedClock, Error> {
         // No failover, which would vouch for another node.
         let first = self.inner.admin.get(..1).unwrap_or_default();

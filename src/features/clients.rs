@@ -1,18 +1,37 @@
 //! Lists the Redis connections of all nodes. It keeps no state, and leaves out a node that is down or slow.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
 
 use crate::dynamo::peers::Peers;
-use crate::kv::clients::{ClientDirectory, ClientSource, ListedClient};
-use crate::platform::env::BoxFuture;
 use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::extension::Extension;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum size of a node's reply. It omits the connections beyond that.
 const MAX_REPLY_BYTES: usize = 4 << 20;
+
+/// A connection. It is also a part of a peer message.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ListedClient {
+    #[prost(int64, tag = "1")]
+    pub(crate) id: i64,
+    #[prost(string, tag = "2")]
+    pub(crate) address: String,
+    /// The bucket that it has selected.
+    #[prost(string, tag = "3")]
+    pub(crate) bucket: String,
+    #[prost(bool, tag = "4")]
+    pub(crate) is_subscriber: bool,
+    /// Its line in the protocol's own listing.
+    #[prost(string, tag = "5")]
+    pub(crate) description: String,
+}
+
+/// Returns a node's connections, the most important first.
+pub(crate) type ClientSource = Arc<dyn Fn() -> Vec<ListedClient> + Send + Sync>;
 
 #[derive(Clone, PartialEq, Message)]
 struct ListClients {}
@@ -30,8 +49,9 @@ struct ClientList {
 
 pub(crate) struct Directory(pub(crate) Peers);
 
-impl ClientDirectory for Directory {
-    fn serve(&self, source: ClientSource) {
+impl Directory {
+    /// Shows this node's connections to the others.
+    pub(crate) fn serve(&self, source: ClientSource) {
         self.0.register(source, |source: ClientSource, _, ListClients {}| async move {
             let mut bytes = 0;
             let fits = |client: &ListedClient| {
@@ -42,11 +62,12 @@ impl ClientDirectory for Directory {
         });
     }
 
-    fn list_others(&self) -> BoxFuture<'_, Vec<ListedClient>> {
+    /// Returns the connections of the other nodes that respond in time.
+    pub(crate) async fn list_others(&self) -> Vec<ListedClient> {
         let peers = &self.0;
         let mut members = peers.members();
         members.retain(|member| *member != peers.hello().store && peers.up().is_up(*member));
         let replies = join_all(members.into_iter().map(|member| peers.send(member, &ListClients {}, TIMEOUT)));
-        Box::pin(async { replies.await.into_iter().flatten().flat_map(|list| list.clients).collect() })
+        replies.await.into_iter().flatten().flat_map(|list| list.clients).collect()
     }
 }

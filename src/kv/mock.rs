@@ -11,14 +11,6 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use crate::datatypes::atomic::Register;
-use crate::kv::admin::layouts::{
-    AbortRequest, CommitRequest, ForceRequest, LayoutChangeStarted, LayoutView, OperationView, PlanRequest, PlanView,
-    SkipRequest,
-};
-use crate::kv::admin::{
-    DrainAdmin, FaultAdmin, HintAdmin, LayoutAdmin, NodeView, OwnerView, Owners, PartitionView, RepairAdmin, RingView,
-    SnapshotAdmin, Status, TombstoneAdmin, WorkerAdmin,
-};
 use crate::kv::expiry::{StoredExpiry, mark_request};
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::kv::{
@@ -34,18 +26,16 @@ use crate::protocol::causality::{
 use crate::protocol::quorum::{Level, LevelError};
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{ActorId, Bucket, ObjectId, Setting, Stamp, Wall};
+use crate::protocol::types::{ActorId, Bucket, ObjectId, Stamp, Wall};
 
 mod atomic;
 mod buckets;
 mod changes;
 mod indexes;
-mod layouts;
 mod list;
 mod mergeable;
 mod transaction;
 
-pub use layouts::{MockDecision, MockLayouts, member};
 
 /// Simulated replication factor.
 const N: u8 = 3;
@@ -459,124 +449,6 @@ fn quorum_counts(level: Level) -> Result<Counted, Error> {
         return Err(Error::bad_parameter(format!("consistency level must be 1 to {N}, got {needed}")));
     }
     Ok(Counted { answered: needed.into(), needed: needed.into(), n: N.into(), layout: 1, sloppy: 0 })
-}
-
-/// A [`NodeView`] that returns canned responses.
-#[derive(Clone, Debug, Default)]
-pub struct MockNode {
-    /// Value returned by [`NodeView::status`].
-    pub status: Status,
-    /// Reason the node is not ready, or `None` if it is.
-    pub not_ready: Option<String>,
-    /// Whether to reject all reads and writes as overloaded.
-    pub behind: Setting<bool>,
-    /// Value returned by [`NodeView::metrics_text`].
-    pub metrics: String,
-    /// Layout state, or `None` if the node is not in a cluster.
-    pub layouts: Option<Arc<MockLayouts>>,
-}
-
-impl MockNode {
-    fn layouts(&self) -> Result<&MockLayouts, Error> {
-        let fresh = || Error::not_serving("this node is not in a cluster yet");
-        self.layouts.as_deref().ok_or_else(fresh)
-    }
-
-    fn with_layouts<'a, T: Send + 'a>(
-        &'a self,
-        operation: impl FnOnce(&'a MockLayouts) -> BoxFuture<'a, Result<T, Error>>,
-    ) -> BoxFuture<'a, Result<T, Error>> {
-        self.layouts().map_or_else(|error| Box::pin(std::future::ready(Err(error))) as BoxFuture<'a, _>, operation)
-    }
-}
-
-impl LayoutAdmin for MockNode {
-    fn layout(&self) -> LayoutView {
-        self.layouts().map(LayoutAdmin::layout).unwrap_or_default()
-    }
-
-    fn plan(&self, request: PlanRequest) -> BoxFuture<'_, Result<PlanView, Error>> {
-        self.with_layouts(|layouts| layouts.plan(request))
-    }
-
-    fn commit(&self, plan: String, request: CommitRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
-        self.with_layouts(|layouts| layouts.commit(plan, request))
-    }
-
-    fn skip(&self, request: SkipRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
-        self.with_layouts(|layouts| layouts.skip(request))
-    }
-
-    fn abort(&self, request: AbortRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
-        self.with_layouts(|layouts| layouts.abort(request))
-    }
-
-    fn force(&self, request: ForceRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
-        self.with_layouts(|layouts| layouts.force(request))
-    }
-
-    fn operation(&self, id: &str) -> Result<OperationView, Error> {
-        self.layouts()?.operation(id)
-    }
-}
-
-impl HintAdmin for MockNode {}
-
-impl DrainAdmin for MockNode {}
-
-impl FaultAdmin for MockNode {}
-
-impl WorkerAdmin for MockNode {}
-
-impl RepairAdmin for MockNode {}
-
-impl TombstoneAdmin for MockNode {}
-
-impl SnapshotAdmin for MockNode {}
-
-impl NodeView for MockNode {
-    fn owners(&self, id: &ObjectId) -> Result<Owners, Error> {
-        let owner = |node: &str| OwnerView {
-            node: node.to_owned(),
-            zone: "z".to_owned(),
-            region: "r".to_owned(),
-            state: "up".to_owned(),
-            client: format!("{node}:7400"),
-        };
-        Ok(Owners {
-            token: id.token().to_string(),
-            partition: 0,
-            layout: 1,
-            owners: ["a", "b", "c"].map(owner).to_vec(),
-            fallbacks: Vec::new(),
-            actor: ACTOR.to_string(),
-            key_id: String::new(),
-        })
-    }
-
-    fn status(&self) -> Status {
-        self.status.clone()
-    }
-
-    fn ring(&self) -> RingView {
-        let members: Vec<String> = ["a", "b", "c"].map(str::to_owned).to_vec();
-        let partitions = vec![PartitionView { id: 0, owners: members.clone() }];
-        RingView { version: 1, live: vec![1], q: 1, members, partitions, ..RingView::default() }
-    }
-
-    fn ready(&self) -> Result<(), String> {
-        self.not_ready.clone().map_or(Ok(()), Err)
-    }
-
-    fn refuse_if_behind(&self, _: bool) -> Result<(), Error> {
-        let behind = Error::overloaded("the node is overloaded");
-        let behind = Error { retry_after: Some(Duration::from_secs(1)), ..behind };
-        if self.behind.get() { Err(behind) } else { Ok(()) }
-    }
-
-    fn metrics_text(&self) -> String {
-        self.metrics.clone()
-    }
 }
 
 /// Returns a write timeout error for use with [`MockKv::fail_next`].

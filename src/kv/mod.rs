@@ -21,14 +21,10 @@ use crate::protocol::types::{Bucket, Digest, ObjectId, Trace, Wall};
 
 pub mod admin;
 pub(crate) mod atomic;
-#[cfg(feature = "redis")]
-pub(crate) mod availability;
 pub mod batch;
 mod bucket_options;
 pub mod cache;
 mod changes;
-#[cfg(feature = "redis")]
-pub(crate) mod clients;
 pub(crate) mod context_read;
 mod convert;
 pub(crate) mod defaults;

@@ -28,7 +28,7 @@ impl Slot {
 }
 
 /// A short-lived reference to a node's services.
-pub(super) enum ServicesRef<'a> {
+pub(crate) enum ServicesRef<'a> {
     Borrowed(&'a Arc<NodeServices>),
     Loaded(Guard<Arc<NodeServices>>),
 }
@@ -45,7 +45,7 @@ impl Deref for ServicesRef<'_> {
 }
 
 impl Node {
-    pub(super) fn services(&self) -> ServicesRef<'_> {
+    pub(crate) fn services(&self) -> ServicesRef<'_> {
         match &self.inner {
             CurrentServices::Fixed(services) => ServicesRef::Borrowed(services),
             CurrentServices::Replaceable(slot) => ServicesRef::Loaded(slot.current.load()),

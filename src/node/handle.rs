@@ -1,4 +1,4 @@
-//! The inherent methods of [`Node`].
+//! The methods with which an application starts, uses and stops a [`Node`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,11 +82,8 @@ impl Node {
     /// quorums. In a rolling restart, the next node may then be stopped. Fails if the node refuses to join or stops.
     ///
     /// There is no time limit. A new cluster waits for its seeds, and perhaps for [`Node::init`]. A new or emptied node
-    /// waits for its data. Members that are down delay it by 5 seconds, or 15 if all are. [`NodeView::ready`] gives the reason for the wait, and
-    /// [`NodeView::readiness_gaps`] lists what a ready node lacks.
-    ///
-    /// [`NodeView::ready`]: crate::kv::admin::NodeView::ready
-    /// [`NodeView::readiness_gaps`]: crate::kv::admin::NodeView::readiness_gaps
+    /// waits for its data. Members that are down delay it by 5 seconds, or 15 if all are. `/readyz` on the
+    /// admin port gives the reason for the wait, and lists what a ready node lacks.
     pub async fn wait_until_ready(&self) -> Result<(), Error> {
         across_rejoins(self, |services| async move { services.readiness.wait().await }).await
     }

@@ -1,7 +1,8 @@
 //! An embeddable database node: configuration, startup and shutdown.
 //!
-//! This module assembles `dynamo`, `features` and `server`. [`Node`] is only a handle: the services in the submodules do
-//! the work, on one shared `NodeState`. See `docs/guides/embedding.md` for a guide with runnable examples.
+//! This module assembles `dynamo` and `features`. [`Node`] is only a handle: the services in the submodules do the work, on
+//! one shared `NodeState`. `server` calls both, and the builder starts its listeners. See `docs/guides/embedding.md` for a
+//! guide with runnable examples.
 
 mod admin;
 mod buckets;
@@ -25,7 +26,7 @@ pub use crate::features::cache::CacheOptions;
 pub use crate::features::feed::ChangeLogOptions;
 pub use crate::protocol::pacing::{InvalidSampleRate, SampleRate};
 #[cfg(feature = "redis")]
-pub use crate::server::redis::RedisOptions;
+pub use lifecycle::redis_options::RedisOptions;
 pub(crate) use admin::diagnostics;
 pub(crate) use admin::faults::FaultHost;
 pub use events::NodeEvent;
@@ -57,15 +58,15 @@ pub struct Node {
 /// The services of a node. Each has the shared state and the services that it calls, and none has the [`Node`].
 pub(crate) struct NodeServices {
     host: lifecycle::rejoin::Host,
-    state: Arc<state::NodeState>,
+    pub(crate) state: Arc<state::NodeState>,
     catalog: buckets::catalog::Catalog,
-    bucket_changes: Arc<buckets::changes::BucketChanges>,
+    pub(crate) bucket_changes: Arc<buckets::changes::BucketChanges>,
     requests: requests::dispatch::Requests,
-    readiness: lifecycle::readiness::ReadinessMonitor,
+    pub(crate) readiness: lifecycle::readiness::ReadinessMonitor,
     reloader: lifecycle::reconfigure::Reloader,
     #[cfg(feature = "http")]
     listeners: std::sync::OnceLock<lifecycle::listeners::Listeners>,
-    layouts: admin::layout::LayoutOperations,
+    pub(crate) layouts: admin::layout::LayoutOperations,
     repairs: Arc<admin::repairs::RepairOperations>,
     snapshots: admin::snapshots::SnapshotOperations,
 }

@@ -55,7 +55,7 @@ pub(super) struct SettingsConfirmation {
 
 /// The components and flags that all services of a node share.
 pub(crate) struct NodeState {
-    pub(super) env: Env,
+    pub(crate) env: Env,
     /// The configuration at startup.
     pub(super) config: Config,
     /// The configuration including runtime changes.
@@ -63,7 +63,7 @@ pub(crate) struct NodeState {
     pub(super) options: ArcSwap<NodeOptions>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) replica: Replica,
-    pub(super) peers: Peers,
+    pub(crate) peers: Peers,
     pub(super) layout_manager: LayoutManager,
     pub(super) gossiper: Gossiper,
     pub(super) buckets: BucketSettingsManager,
@@ -71,13 +71,13 @@ pub(crate) struct NodeState {
     pub(super) coordinator: Coordinator,
     pub(super) proposer: Proposer,
     pub(super) cache: Arc<Cache>,
-    pub(super) watches: Arc<Watches>,
+    pub(crate) watches: Arc<Watches>,
     #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "without a listener, it only answers its peers"))]
-    pub(super) broker: Arc<Broker>,
+    pub(crate) broker: Arc<Broker>,
     pub(super) feeds: Feeds,
     pub(super) transactor: Arc<Transactor>,
     pub(super) collections: Arc<Collections>,
-    pub(super) inspector: Inspector,
+    pub(crate) inspector: Inspector,
     /// Background workers, started once the node is a cluster member.
     pub(super) workers: OnceLock<Workers>,
     /// Registry for listing and controlling the workers.
@@ -100,9 +100,9 @@ pub(crate) struct NodeState {
     /// Present only if fault injection is enabled.
     pub(super) fault_injection: Option<FaultInjection>,
     #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the listeners serve backups"))]
-    pub(super) backups: repair::Backups,
-    pub(super) archives: Arc<repair::Archives>,
-    pub(super) usage: Arc<Usage>,
+    pub(crate) backups: repair::Backups,
+    pub(crate) archives: Arc<repair::Archives>,
+    pub(crate) usage: Arc<Usage>,
     pub(super) security: Arc<Security>,
 }
 

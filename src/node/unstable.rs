@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::io::DuplexStream;
 
-use super::Node;
+use super::{Node, RedisOptions};
 use crate::datatypes::btree::TreeId;
 use crate::dynamo::coordinator::ListPlan;
 use crate::features::transactions::scan_plan;
@@ -17,7 +17,7 @@ use crate::server::listener::accept::{Protocol, ServeLimits};
 use crate::server::listener::connections::Connections;
 use crate::server::listener::limits::RequestLimits;
 use crate::server::listener::response_budget::{DEFAULT_LIMIT, ResponseBudget};
-use crate::server::redis::{RedisOptions, Server};
+use crate::server::redis::Server;
 
 /// A Redis listener that needs no socket, and so works in a simulation.
 pub struct RedisPort(Arc<Server>, Tasks);
@@ -37,18 +37,8 @@ impl RedisPort {
 #[must_use]
 pub fn redis_port(node: &Node, options: &RedisOptions) -> RedisPort {
     let env = node.env();
-    let metrics = &node.metrics();
-    let responses = ResponseBudget::new(DEFAULT_LIMIT, env.clone(), Arc::clone(metrics));
-    let limits = RequestLimits::default().into();
-    let server = Server::start(
-        super::lifecycle::listeners::redis_services(node),
-        options,
-        limits,
-        Arc::default(),
-        responses,
-        Arc::clone(metrics),
-        env.clone(),
-    );
+    let responses = ResponseBudget::new(DEFAULT_LIMIT, env.clone(), node.metrics());
+    let server = Server::start(node, options, RequestLimits::default().into(), Arc::default(), responses);
     RedisPort(server, env.tasks.clone())
 }
 

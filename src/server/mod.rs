@@ -1,6 +1,6 @@
 //! The client protocols, HTTP and Redis, and the `listener` code that they share.
 //!
-//! They reach the node only through the traits of `kv`.
+//! They parse requests, call a [`Node`](crate::Node) or its services, and format responses.
 
 pub mod http;
 pub(crate) mod listener;

@@ -25,7 +25,6 @@ use super::workload::{Decode, Nodes};
 use crate::dynamo::cluster::JoinState;
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::{self, Audit};
-use crate::kv::admin::NodeView as _;
 use crate::kv::cache::CacheKv;
 use crate::kv::{ContextToken, FloorToken, Kv, WatchKv, forward};
 use crate::node::{Builder, ClusterConfig, Config, Node, NodeConfig, NodeOptions, StartError, StopError};

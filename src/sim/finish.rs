@@ -19,7 +19,6 @@ use super::net::CrashKind;
 use super::workload::Runner;
 use crate::dynamo::cluster::{GossipSnapshot, JoinState};
 use crate::dynamo::replica::name_of;
-use crate::kv::admin::{NodeView as _, TombstoneAdmin as _, WorkerAdmin as _};
 use crate::kv::{ReadOptions, WriteOptions};
 use crate::platform::env::{Clock, Entropy};
 use crate::platform::storage::Keyspace;

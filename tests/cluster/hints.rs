@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use quorate::dynamo::cluster::JoinState;
 use quorate::dynamo::replica::Audit;
-use quorate::kv::admin::{HintAdmin as _, NodeView as _};
 use quorate::kv::{Kv, WriteOptions};
 use quorate::node::{Config, Node};
 use quorate::platform::env::Entropy;

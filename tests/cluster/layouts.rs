@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quorate::dynamo::cluster::JoinState;
 use quorate::kv::admin::layouts::{CommitRequest, LabelsRequest, OperationView, PlanRequest, PlanView};
-use quorate::kv::admin::{LayoutAdmin, NodeView};
 use quorate::kv::{Error, ErrorCode, ErrorReason, Kv, Outcome, ReadOptions, WriteOptions};
 use quorate::node::Node;
 use quorate::platform::env::Env;

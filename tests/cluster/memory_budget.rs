@@ -7,7 +7,6 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use quorate::dynamo::replica::{MergeCause, MergeRequest, Place, ReplicaError, Reserve, name_of};
-use quorate::kv::admin::NodeView;
 use quorate::kv::{Error, ErrorCode, Kv, Outcome, ReadOptions, WriteOptions};
 use quorate::node::{Builder, Config, Node};
 use quorate::platform::storage::{Batch, Durability, Keyspace, Space};

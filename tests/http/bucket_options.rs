@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quorate::kv::admin::BucketAdmin;
 use quorate::options::BucketOptions;
 use quorate::{Bucket, Level};
 use serde_json::{Value, json};

@@ -4,7 +4,6 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use quorate::kv::admin::NodeView;
 use quorate::node::{Builder, Node};
 use serde_json::{Value, json};
 

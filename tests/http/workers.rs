@@ -8,7 +8,7 @@ use quorate::client::{Client, ClientConfig};
 use quorate::kv::ErrorCode;
 use quorate::kv::admin::layouts::{CommitRequest, PlanRequest};
 use quorate::kv::admin::{
-    HealthWarning, LayoutAdmin as _, NodeView as _, RepairRequest, WorkerAdmin as _, WorkerCommand,
+    HealthWarning, RepairRequest, WorkerCommand,
 };
 use quorate::node::Node;
 use quorate::platform::env::Env;

@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use quorate::kv::ErrorCode;
-use quorate::kv::admin::NodeView as _;
-use quorate::kv::admin::layouts::{CommitRequest, ForceRequest, LayoutAdmin as _, PlanRequest};
+use quorate::kv::admin::layouts::{CommitRequest, ForceRequest, PlanRequest};
 use quorate::platform::env::bugs;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::disk::SimDisk;

@@ -5,7 +5,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::dynamo::cluster::JoinState;
 use quorate::dynamo::replica::WriteBlockReason;
-use quorate::kv::admin::NodeView as _;
 use quorate::kv::{ReadOptions, WriteOptions};
 use quorate::platform::storage::memory::DiskImage;
 use quorate::protocol::types::{Bucket, Key, ObjectId};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::dynamo::repair::{Repaired, Scope};
-use quorate::kv::admin::{NodeView as _, RepairAdmin as _, RepairRequest, RepairView, WorkerAdmin as _, WorkerCommand};
+use quorate::kv::admin::{RepairRequest, RepairView, WorkerCommand};
 use quorate::kv::{ErrorCode, Lifetime, ReadOptions, RepairMode, WriteOptions};
 use quorate::platform::env::bugs;
 use quorate::platform::metrics::RepairMetrics;

@@ -10,7 +10,7 @@ use quorate::dynamo::cluster::ProposalOutcome;
 use quorate::dynamo::repair::Scope;
 use quorate::dynamo::replica::name_of;
 use quorate::kv::admin::{
-    BucketAdmin as _, BucketSpec, BucketView, NodeView as _, Precondition, WorkerAdmin as _, WorkerCommand,
+    BucketSpec, BucketView, Precondition, WorkerCommand,
 };
 use quorate::kv::{Error, ErrorCode, Outcome, ReadAnswer, ReadOptions, WriteOptions};
 use quorate::protocol::quorum::Level;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::kv::admin::{BucketAdmin as _, NodeView as _, Precondition, WorkerAdmin as _, WorkerCommand};
+use quorate::kv::admin::{Precondition, WorkerCommand};
 use quorate::kv::{ErrorCode, ReadOptions, RepairMode, WriteOptions};
 use quorate::platform::env::bugs;
 use quorate::protocol::causality::decode_object;

@@ -20,7 +20,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join;
 use quorate::dynamo::cluster::JoinState;
-use quorate::kv::admin::NodeView as _;
 use quorate::platform::env::{BoxFuture, Entropy, bugs};
 use quorate::platform::storage::{Batch, Committed, Durability, Entry, Keyspace, Storage, StorageError};
 use quorate::platform::transport::messages::{LastRunRequest, RefusalCode, Reply, ReplyBody, Request, RequestBody};

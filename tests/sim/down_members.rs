@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::dynamo::cluster::LayoutSnapshot;
-use quorate::kv::admin::BucketAdmin as _;
-use quorate::kv::admin::layouts::{CommitRequest, LayoutAdmin as _, PlanRequest};
+use quorate::kv::admin::layouts::{CommitRequest, PlanRequest};
 use quorate::kv::{ReadOptions, WriteOptions};
 use quorate::platform::storage::Durability;
 use quorate::platform::transport::messages::RequestBody;

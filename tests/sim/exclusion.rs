@@ -1,6 +1,6 @@
 //! A bucket that excludes a region is not written there, and loses nothing on the way.
 
-use quorate::kv::admin::{BucketAdmin, Overlap, Precondition};
+use quorate::kv::admin::{Overlap, Precondition};
 use quorate::kv::{Error, WriteOptions};
 use quorate::node::Config;
 use quorate::protocol::quorum::Level;

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::kv::admin::{BucketAdmin as _, Precondition, WorkerCommand};
-use quorate::kv::admin::{TombstoneAdmin as _, WorkerAdmin as _};
+use quorate::kv::admin::{Precondition, WorkerCommand};
 use quorate::kv::{Lifetime, ReadAnswer, ReadOptions, RepairMode, WriteOptions};
 use quorate::node::Node;
 use quorate::platform::env::{Clock as _, bugs};

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use quorate::dynamo::cluster::JoinState;
 use quorate::dynamo::replica::name_of;
-use quorate::kv::admin::NodeView as _;
-use quorate::kv::admin::layouts::{ForceRequest, LayoutAdmin as _, SkipRequest};
+use quorate::kv::admin::layouts::{ForceRequest, SkipRequest};
 use quorate::kv::{Error, ErrorCode, Outcome, ReadOptions, WriteOptions};
 use quorate::platform::env::Entropy;
 use quorate::protocol::quorum::Level;

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::dynamo::replica::name_of;
-use quorate::kv::admin::TombstoneAdmin as _;
 use quorate::kv::{ReadOptions, RepairMode, WriteOptions};
 use quorate::platform::env::bugs;
 use quorate::platform::storage::Durability;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::dynamo::cluster::JoinState;
-use quorate::kv::admin::layouts::{AbortRequest, CommitRequest, LayoutAdmin as _, PlanRequest, SkipRequest};
-use quorate::kv::admin::{BucketAdmin as _, NodeView as _, TombstonesView};
-use quorate::kv::admin::{RepairAdmin as _, RepairRequest, TombstoneAdmin as _, WorkerAdmin as _, WorkerCommand};
+use quorate::kv::admin::layouts::{AbortRequest, CommitRequest, PlanRequest, SkipRequest};
+use quorate::kv::admin::{TombstonesView};
+use quorate::kv::admin::{RepairRequest, WorkerCommand};
 use quorate::kv::{ReadOptions, RepairMode, WriteOptions};
 use quorate::platform::env::bugs;
 use quorate::platform::storage::{Durability, Keyspace};

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::kv::admin::{BucketAdmin as _, NodeView as _, Precondition};
+use quorate::kv::admin::{Precondition};
 use quorate::kv::{Error, ErrorReason, Kv as _, Outcome, ReadOptions, WriteOptions};
 use quorate::protocol::quorum::Level;
 use quorate::protocol::types::{Bucket, Key, ObjectId};

@@ -101,6 +101,6 @@ fn rewritten_key_survives_old_hinted_tombstone() {
 
 /// Returns the machine indexes of the owners of key `k`.
 fn owners(cluster: &Cluster) -> Vec<usize> {
-    let owners = quorate::kv::admin::NodeView::owners(&cluster.node(0).unwrap(), &gc::id("k")).unwrap().owners;
+    let owners = cluster.node(0).unwrap().owners(&gc::id("k")).unwrap().owners;
     owners.iter().map(|owner| harness::machine(&owner.node)).collect()
 }

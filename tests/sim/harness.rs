@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate::kv::admin::NodeView as _;
 use quorate::kv::{ContextToken, Error, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions};
 use quorate::node::Config;
 use quorate::platform::transport::CallError;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::kv::admin::NodeView as _;
 use quorate::kv::{
     Error, ErrorCode, KeyPage, Kv, Lifetime, ListCursor, ListOptions, Pages, ReadOptions, RepairMode, WriteOptions,
 };

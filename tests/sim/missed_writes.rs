@@ -2,7 +2,6 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use quorate::kv::admin::BucketAdmin as _;
 use quorate::listing::{ListOptions, ListRange};
 use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
 use quorate::platform::transport::messages::RequestBody;

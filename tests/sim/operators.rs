@@ -5,8 +5,6 @@ use std::time::Duration;
 use futures_util::future::{Either, join, select};
 use quorate::dynamo::cluster::ProposalOutcome;
 use quorate::dynamo::replica::Reserve;
-use quorate::kv::admin::NodeView as _;
-use quorate::kv::admin::layouts::LayoutAdmin as _;
 use quorate::kv::{ReadOptions, WriteOptions};
 use quorate::node::StartError;
 use quorate::platform::metrics::OutcomeLabel;

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate::kv::admin::BucketAdmin as _;
 use quorate::listing::{ListOptions, ListRange, RangeKey};
 use quorate::options::{ReadOptions, WriteOptions};
 use quorate::platform::env::Entropy;

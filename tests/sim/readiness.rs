@@ -4,7 +4,6 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::kv::admin::NodeView as _;
 use quorate::kv::{ReadOptions, WriteOptions};
 use quorate::platform::env::bugs;
 use quorate::sim::cluster::{Cluster, Setup};

@@ -2,8 +2,8 @@
 //! whichever node coordinates.
 
 use quorate::dynamo::replica::WriteBlockReason;
-use quorate::kv::admin::layouts::{AbortRequest, CommitRequest, LabelsRequest, LayoutAdmin as _, PlanRequest};
-use quorate::kv::admin::{NodeView as _, WorkerAdmin as _, WorkerCommand};
+use quorate::kv::admin::layouts::{AbortRequest, CommitRequest, LabelsRequest, PlanRequest};
+use quorate::kv::admin::{WorkerCommand};
 use quorate::kv::{Error, ErrorCode, Outcome, WriteAnswer, WriteOptions};
 use quorate::node::Config;
 use quorate::protocol::quorum::Level;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate::dynamo::cluster::JoinState;
-use quorate::kv::admin::NodeView as _;
 use quorate::platform::transport::handshake::HandshakeError;
 use quorate::platform::transport::{CallError, Rejection};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use prost::Message as _;
-use quorate::kv::admin::{NodeView as _, Reachability};
+use quorate::kv::admin::{Reachability};
 use quorate::kv::{Error, KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions};
 use quorate::platform::env::{BoxFuture, Entropy, bugs};
 use quorate::platform::transport::messages::ReplyBody;

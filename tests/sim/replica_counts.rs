@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-use quorate::kv::admin::{BucketAdmin as _, NodeView as _, Precondition, PurgeOptions};
+use quorate::kv::admin::{Precondition, PurgeOptions};
 use quorate::kv::{Error, ErrorCode, ReadOptions, WriteOptions};
 use quorate::platform::transport::messages::RequestBody;
 use quorate::protocol::quorum::Level;

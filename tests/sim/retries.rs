@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::kv::ErrorReason;
-use quorate::kv::admin::BucketAdmin as _;
 use quorate::options::{WriteOptions, WriteRequest};
 use quorate::platform::env::unstable;
 use quorate::platform::transport::CallError;

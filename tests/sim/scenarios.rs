@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate::dynamo::cluster::JoinState;
 use quorate::dynamo::replica::WriteBlockReason;
-use quorate::kv::admin::{DrainAdmin as _, NodeView as _};
 use quorate::kv::{ContextToken, Error, ErrorCode, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions};
 use quorate::platform::env::{Clock as _, Entropy};
 use quorate::platform::storage::Durability;

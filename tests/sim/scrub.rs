@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate::dynamo::repair::Report;
 use quorate::kv::WriteOptions;
-use quorate::kv::admin::{RepairAdmin as _, RepairRequest, WorkerAdmin as _, WorkerCommand};
+use quorate::kv::admin::{RepairRequest, WorkerCommand};
 use quorate::platform::env::bugs;
 use quorate::platform::storage::Keyspace;
 use quorate::protocol::quorum::Level;

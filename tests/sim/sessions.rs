@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::kv::admin::BucketAdmin as _;
 use quorate::kv::{
     Error, ErrorCode, FloorToken, KeyPage, Kv, Lifetime, ListOptions, Outcome, ReadAnswer, ReadOptions, Value,
     WriteAnswer, WriteOptions,

@@ -1,6 +1,6 @@
 //! A node that does not know the time refuses what involves an expiry, and serves everything else (I-CLOCK).
 
-use quorate::kv::admin::{ClockConfirmation, NodeView as _};
+use quorate::kv::admin::{ClockConfirmation, };
 use quorate::listing::ListOptions;
 use quorate::options::{Lifetime, WriteOptions, WriteRequest};
 use quorate::sim::cluster::Setup;

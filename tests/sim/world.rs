@@ -4,7 +4,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate::dynamo::cluster::LayoutSnapshot;
-use quorate::kv::admin::{BucketAdmin as _, NodeView as _};
 use quorate::options::ReadOptions;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::platform::transport::{CallError, Transport};

@@ -2,7 +2,6 @@
 
 use quorate::dynamo::cluster::JoinState;
 use quorate::dynamo::replica;
-use quorate::kv::admin::NodeView;
 use quorate::node::{Config, Node};
 use quorate::protocol::ring::Grid;
 

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::notify::ServiceManager;
 use crate::dynamo::cluster::JoinState;
-use crate::kv::admin::NodeView as _;
 use crate::node::Node;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -15,7 +15,6 @@ use super::spec::{Fault, FaultKind, Kind, NodeIndex, Replicas, Spec};
 use crate::dynamo::cluster::JoinState;
 use crate::dynamo::replica::Reserve;
 use crate::kv::Kv;
-use crate::kv::admin::{BucketAdmin, NodeView as _};
 use crate::node::{ClusterConfig, Config, Node, NodeConfig};
 use crate::platform::env::Env;
 use crate::platform::storage::flush_delay::FlushDelay;
@@ -182,7 +181,7 @@ impl<P: Platform> Target for LabCluster<'_, P> {
 }
 
 fn bucket_problem(node: &Node, bucket: &Bucket) -> Option<String> {
-    match BucketAdmin::bucket(node, bucket) {
+    match node.bucket(bucket) {
         Ok(view) if view.configured && view.waits_for.is_empty() => None,
         _ => Some(format!("{}: the bucket's settings are not in effect", node.config().node.name)),
     }

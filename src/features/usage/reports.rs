@@ -9,9 +9,8 @@ use std::time::Duration;
 use super::Usage;
 use super::messages::{Query, QueryReply, Share};
 use crate::dynamo::peers::Caller;
-use crate::kv::usage::{BucketStatistics, Dimension, HotEntry, HotLists, HotRow, HotView, UsageReports, WINDOW};
+use crate::kv::usage::{BucketStatistics, Dimension, HotEntry, HotLists, HotRow, HotView, WINDOW};
 use crate::kv::wire::to_base64;
-use crate::platform::env::BoxFuture;
 use crate::platform::env::join::join_all;
 use crate::platform::metrics::RequestTotals;
 use crate::protocol::types::Bucket;
@@ -99,11 +98,9 @@ impl Usage {
         });
         Answers(join_all(answers.collect::<Vec<_>>()).await)
     }
-}
 
-impl UsageReports for Usage {
-    fn statistics(&self, timeout: Duration) -> BoxFuture<'_, (BTreeMap<String, BucketStatistics>, Vec<String>)> {
-        Box::pin(async move {
+    /// Returns the statistics by bucket, and the members that are up and whose figures are missing or partial.
+    pub(crate) async fn statistics(&self, timeout: Duration) -> (BTreeMap<String, BucketStatistics>, Vec<String>) {
             let answers = self.ask_members(&Query { with_sizes: true, ..Query::default() }, timeout).await;
             let mut sizes = BTreeMap::<&str, Share>::new();
             for (bucket, share) in answers.replies().flat_map(|reply| &reply.shares) {
@@ -136,11 +133,10 @@ impl UsageReports for Usage {
                 Answer::Down => false,
             });
             (statistics.collect(), partial)
-        })
     }
 
-    fn hot<'a>(&'a self, only: Option<&'a Bucket>, timeout: Duration) -> BoxFuture<'a, HotView> {
-        Box::pin(async move {
+    /// Returns rankings of one bucket or of all, which are not yet filtered by the caller's rights or cut to length.
+    pub(crate) async fn hot(&self, only: Option<&Bucket>, timeout: Duration) -> HotView {
             let query = Query { only_bucket: only.map(Bucket::to_string), with_hot_rows: true, with_sizes: false };
             let answers = self.ask_members(&query, timeout).await;
             let mut lists = HotLists::default();
@@ -169,7 +165,6 @@ impl UsageReports for Usage {
                 incomplete: answers.members(|answer| !matches!(answer, Answer::Reply(_))),
                 ..HotView::default()
             }
-        })
     }
 }
 

@@ -1,41 +1,12 @@
 //! The requests that `quorate backup` sends to a node, and their bodies.
 #![cfg_attr(not(feature = "backup"), allow(dead_code, reason = "each side uses one direction"))]
 
-use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::archives::{ArchiveReport, ArchiveView};
-use super::{SnapshotBegun, SnapshotRequest};
-use crate::kv::Error;
-use crate::platform::env::BoxFuture;
-use crate::protocol::types::{Bucket, Wall};
 
 /// Maximum number of bytes that one request reads from a snapshot's file.
 pub(crate) const MAX_READ_BYTES: u64 = 8 << 20;
-
-pub(crate) trait BackupAdmin: Send + Sync {
-    /// Starts a snapshot that leaves out the members that are down.
-    fn begin(&self, request: SnapshotRequest) -> Result<SnapshotBegun, Error>;
-    /// Describes a member's part of the snapshot with this ID.
-    fn part<'a>(&'a self, id: &'a str, member: &'a str) -> BoxFuture<'a, Result<PartDocument, Error>>;
-    /// Reads from a file, which is named by its snapshot's ID, its member and its name.
-    fn read<'a>(
-        &'a self,
-        id: &'a str,
-        member: &'a str,
-        file: &'a str,
-        offset: u64,
-        length: u64,
-    ) -> BoxFuture<'a, Result<Bytes, Error>>;
-    fn record_completion(&self, began: Wall) -> BoxFuture<'_, ()>;
-    fn report_archive(&self, bucket: Bucket, report: ArchiveReport) -> BoxFuture<'_, Result<(), Error>>;
-    fn forget_archive(&self, bucket: Bucket) -> BoxFuture<'_, ()>;
-    fn archives(&self) -> Vec<ArchiveView>;
-    /// Raises all later versions of linearizable keys above those that any other cluster has assigned so far.
-    fn record_restore(&self) -> BoxFuture<'_, Result<(), Error>>;
-    fn restore_pages(&self, bucket: Bucket, pages: PagesDocument) -> BoxFuture<'_, Result<PagesOutcome, Error>>;
-}
 
 /// One member's part of a snapshot.
 #[derive(Serialize, Deserialize, JsonSchema)]

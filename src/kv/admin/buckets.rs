@@ -12,9 +12,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::{BLIND_WRITES, BucketStatistics, BucketValues, CacheView, GuardRails, Placement, blind_writes_name};
-use crate::kv::wire::PageDocument;
-use crate::kv::{Error, ErrorCode, ErrorReason, Lifetime, LifetimeError, ListCursor};
-use crate::platform::env::BoxFuture;
+use crate::kv::{Error, ErrorCode, ErrorReason, Lifetime, LifetimeError};
 use crate::protocol::causality::BlindWrites;
 use crate::protocol::causality::mergeable::DataType;
 use crate::protocol::quorum::{Level, LevelError};
@@ -183,22 +181,6 @@ pub struct BucketDetails {
 }
 
 impl BucketDetails {
-    pub(crate) fn new(admin: &dyn BucketAdmin, view: BucketView) -> Self {
-        let bucket = Bucket::new(&view.bucket).ok();
-        let bucket = bucket.as_ref();
-        let drift = bucket.and_then(|bucket| admin.lock_clock_drift(bucket));
-        Self {
-            cache: bucket.and_then(|bucket| admin.cache_view(bucket)),
-            max_clock_drift: drift.map(|drift| format!("{}ms", drift.as_micros().div_ceil(1_000))),
-            changes: bucket.is_some_and(|bucket| admin.has_change_feed(bucket)),
-            only_listed_regions: view.n == 0 && !view.regions.is_empty(),
-            group_by: bucket.and_then(|bucket| admin.group_by(bucket)).map(String::from),
-            placement: bucket.and_then(|bucket| admin.placement(bucket)),
-            guard_rails: bucket.map(|bucket| admin.guard_rails(bucket)).unwrap_or_default(),
-            view,
-        }
-    }
-
     /// Returns the fields that a request can set.
     pub(crate) fn settings(&self) -> serde_json::Map<String, serde_json::Value> {
         let mut settings = serde_json::json!(self).as_object().cloned().unwrap_or_default();
@@ -577,7 +559,7 @@ impl Precondition {
     }
 }
 
-/// The options of [`BucketAdmin::purge_bucket_with`].
+/// The options of a purge.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct PurgeOptions {
@@ -599,126 +581,6 @@ impl PurgeOptions {
     pub const fn ignore_unreachable(self, ignore_unreachable: bool) -> Self {
         Self { ignore_unreachable, ..self }
     }
-}
-
-/// Bucket administration on a node.
-pub trait BucketAdmin: Send + Sync {
-    /// Returns a bucket's overrides of the cluster defaults. Does not block.
-    fn bucket_values(&self, bucket: &Bucket) -> BucketValues;
-    /// Returns what a request with this `timeout` must await before it uses [`Self::bucket_values`], if anything.
-    fn wait_for_settings<'a>(
-        &'a self,
-        _bucket: &'a Bucket,
-        _timeout: Duration,
-    ) -> Option<BoxFuture<'a, Result<(), Error>>> {
-        None
-    }
-    /// Fetches the settings of all buckets from a majority of the members. The default implementation rejects the request.
-    fn confirm_settings(&self, _timeout: Duration) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async { Err(Error::refused(ErrorCode::NotYet, "this node cannot confirm bucket settings")) })
-    }
-    /// Returns a bucket's effective settings, whether or not it is configured.
-    fn bucket(&self, bucket: &Bucket) -> Result<BucketView, Error>;
-    /// Returns the settings specific to a cache bucket, or `None` for a store bucket. Does not block.
-    fn cache_view(&self, _bucket: &Bucket) -> Option<CacheView> {
-        None
-    }
-    /// Returns the replicas that a bucket has. Does not block.
-    fn placement(&self, _bucket: &Bucket) -> Option<Placement> {
-        None
-    }
-    /// Returns the bucket's limits and protection. Does not block.
-    fn guard_rails(&self, _bucket: &Bucket) -> GuardRails {
-        GuardRails::default()
-    }
-    /// Returns the bucket's `group_by`. Does not block.
-    fn group_by(&self, _bucket: &Bucket) -> Option<char> {
-        None
-    }
-    /// Returns whether the bucket has `mode=linearizable`. Does not block.
-    fn is_linearizable(&self, _bucket: &Bucket) -> bool {
-        false
-    }
-    /// Returns whether the bucket has `changes=true`. Does not block.
-    fn has_change_feed(&self, _bucket: &Bucket) -> bool {
-        false
-    }
-    /// Returns the cluster's `max_clock_drift` if the bucket is linearizable. Does not block.
-    fn lock_clock_drift(&self, _bucket: &Bucket) -> Option<Duration> {
-        None
-    }
-    /// Returns the store bucket that a cache bucket reads and writes, if any. Does not block.
-    fn backing_bucket(&self, _bucket: &Bucket) -> Option<Bucket> {
-        None
-    }
-    /// Returns the time limit for a load if this is a cache bucket. It is zero without a source. Does not block.
-    fn load_timeout(&self, _bucket: &Bucket) -> Option<Duration> {
-        None
-    }
-    /// Lists the configured buckets.
-    fn buckets(&self) -> Result<Buckets, Error>;
-    /// Lists the buckets that have settings or data, and reports gaps in the result. The default lists only those with settings.
-    fn all_buckets(&self, _timeout: Duration) -> BoxFuture<'_, Result<BucketList, Error>> {
-        Box::pin(async { self.buckets().map(BucketList::from) })
-    }
-    /// Creates or updates a bucket. The returned flag is true if it was created.
-    fn set_bucket(
-        &self,
-        bucket: Bucket,
-        spec: BucketSpec,
-        guard: Precondition,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<(BucketView, bool), Error>>;
-    /// Permanently deletes a bucket's data on all nodes.
-    fn purge_bucket(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketView, Error>>;
-    /// Purges a bucket if `guard` holds. The default implementation checks it once, before the purge.
-    fn purge_bucket_if(
-        &self,
-        bucket: Bucket,
-        guard: Precondition,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<BucketView, Error>> {
-        Box::pin(async move {
-            guard.check(&bucket, self.bucket(&bucket)?.etag.as_deref(), false)?;
-            self.purge_bucket(bucket, timeout).await
-        })
-    }
-    /// Purges or deletes a bucket if `guard` holds. The default implementation has no members to ignore.
-    fn purge_bucket_with(
-        &self,
-        bucket: Bucket,
-        options: PurgeOptions,
-        guard: Precondition,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<BucketView, Error>> {
-        if options.delete_settings {
-            self.delete_bucket(bucket, guard, timeout)
-        } else {
-            self.purge_bucket_if(bucket, guard, timeout)
-        }
-    }
-    /// Lists a page of the keys, with their values, that a creation or purge hid on members it could not reach.
-    fn stranded_keys(
-        &self,
-        _bucket: Bucket,
-        _cursor: Option<ListCursor>,
-        _timeout: Duration,
-    ) -> BoxFuture<'_, Result<PageDocument, Error>> {
-        Box::pin(async { Err(Error::bad_parameter("only a node has stranded keys")) })
-    }
-
-    /// Permanently deletes the bucket's stranded keys. Fails unless they have all been listed.
-    fn discard_stranded_keys(&self, _bucket: Bucket, _timeout: Duration) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async { Err(Error::bad_parameter("only a node has stranded keys")) })
-    }
-
-    /// Deletes a bucket's data and settings. Later writes to the same name use the cluster defaults.
-    fn delete_bucket(
-        &self,
-        bucket: Bucket,
-        guard: Precondition,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<BucketView, Error>>;
 }
 
 #[cfg(test)]

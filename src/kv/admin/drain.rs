@@ -5,20 +5,6 @@ use serde::{Deserialize, Serialize};
 
 use super::HintsLeft;
 
-/// Drain control. The default implementation never drains.
-pub trait DrainAdmin: Send + Sync {
-    /// Returns the drain progress.
-    fn drain_view(&self) -> DrainView {
-        DrainView::default()
-    }
-
-    /// Stops or resumes accepting new client requests.
-    fn set_draining(&self, drains: bool) -> DrainView {
-        let _ = drains;
-        self.drain_view()
-    }
-}
-
 /// Drain progress of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct DrainView {

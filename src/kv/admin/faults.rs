@@ -5,38 +5,6 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::kv::{Error, ErrorCode};
-
-/// Fault injection. The default implementation rejects every request.
-pub trait FaultAdmin: Send + Sync {
-    /// Returns the faults active on this node.
-    fn faults_view(&self) -> Result<FaultsView, Error> {
-        Err(no_faults())
-    }
-
-    /// Injects or clears faults and returns those now active.
-    fn set_fault(&self, request: FaultRequest) -> Result<FaultsView, Error> {
-        let _ = request;
-        Err(no_faults())
-    }
-
-    /// Returns the fault injected into this node's disk.
-    fn disk_fault_view(&self) -> Result<DiskFaultView, Error> {
-        Err(no_faults())
-    }
-
-    /// Injects a disk fault, replacing any earlier one. [`FaultKind::Heal`] clears it.
-    fn set_disk_fault(&self, fault: DiskFault) -> Result<DiskFaultView, Error> {
-        let _ = fault;
-        Err(no_faults())
-    }
-}
-
-/// Returns the error for a node that has fault injection disabled.
-#[must_use]
-pub(crate) fn no_faults() -> Error {
-    Error::refused(ErrorCode::NotKnown, "fault injection is disabled; restart the node with --enable-faults")
-}
 
 /// Kind of fault to inject.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]

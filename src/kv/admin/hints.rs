@@ -1,26 +1,10 @@
 //! Admin API for hinted handoff.
 
-use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::platform::env::BoxFuture;
 use crate::protocol::types::Wall;
-
-/// Hint inspection. The default implementation reports no hints.
-pub trait HintAdmin: Send + Sync {
-    /// Returns the hints pending on this node, by target.
-    fn hints_view(&self) -> HintsView {
-        HintsView::default()
-    }
-
-    /// Waits up to `timeout` for the replay of all hints stored on this node up to `until` (default: now).
-    fn wait_for_hints(&self, timeout: Duration, until: Option<Wall>) -> BoxFuture<'_, HintsWaited> {
-        let _ = timeout;
-        Box::pin(async move { HintsWaited { until: until.unwrap_or_default(), ..HintsWaited::default() } })
-    }
-}
 
 /// Hint statistics of one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]

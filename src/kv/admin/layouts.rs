@@ -6,38 +6,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{RepairView, SnapshotView};
-use crate::kv::Error;
-use crate::platform::env::BoxFuture;
-
-/// Operations that change cluster membership and data placement.
-///
-/// A plan is cached briefly on the node that created it and must be committed on that node.
-pub trait LayoutAdmin: Send + Sync {
-    /// Returns the known layouts and each member's progress.
-    fn layout(&self) -> LayoutView;
-    /// Plans a change without applying it.
-    fn plan(&self, request: PlanRequest) -> BoxFuture<'_, Result<PlanView, Error>>;
-    /// Commits a plan's layout through consensus.
-    fn commit(&self, plan: String, request: CommitRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>>;
-    /// Removes permanently dead members without a separate planning step.
-    fn skip(&self, request: SkipRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>>;
-    /// Aborts the layout change in progress.
-    fn abort(&self, request: AbortRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>>;
-    /// Removes lost members without consensus. For a cluster that has lost a majority of its Paxos acceptors.
-    fn force(&self, request: ForceRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>>;
-    /// Reopens the store buckets of a fleet that may have lost writes. Returns the layout in which they are open.
-    fn accept_loss(&self) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
-        Box::pin(async { Err(not_a_fleet_error()) })
-    }
-    /// Returns the progress of a long-running operation.
-    fn operation(&self, id: &str) -> Result<OperationView, Error>;
-}
-
-pub(crate) fn not_a_fleet_error() -> Error {
-    let detail = "this cluster is not a fleet (cluster.ephemeral), so it never closes its stores; to remove lost \
-        members, run `quorate layout skip`";
-    Error::refused(crate::kv::ErrorCode::LayoutRefused, detail)
-}
 
 /// Requested layout changes. Members are identified by name, node ID or store ID.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -1,7 +1,6 @@
-//! The operator API: status, buckets, layout changes, repair, snapshots and background workers.
+//! The requests and responses of the admin API: status, buckets, layout changes, repair, snapshots and workers.
 //!
-//! A node implements these traits, which [`NodeView`] combines. Their request and response types are also the JSON
-//! bodies of the corresponding HTTP endpoints.
+//! A node and the client share these types, which are also the JSON bodies of the HTTP endpoints.
 
 pub(crate) mod archives;
 pub(crate) mod backups;
@@ -35,7 +34,7 @@ pub(crate) use bucket_settings::{
     BLIND_WRITES, BucketValues, GossipedSettings, SettingsTable, blind_writes_name, parse_blind_writes,
 };
 pub use buckets::{
-    BucketAdmin, BucketDetails, BucketList, BucketSpec, BucketView, Buckets, LARGEST_OBJECT, Precondition, PurgeOptions,
+    BucketDetails, BucketList, BucketSpec, BucketView, Buckets, LARGEST_OBJECT, Precondition, PurgeOptions,
 };
 pub(crate) use buckets::{BucketRules, LARGEST_MERGED_OBJECT, LevelValue};
 pub use cache_settings::CacheView;
@@ -44,31 +43,29 @@ pub use clock::{ClockConfirmation, ConfirmedClock};
 pub(crate) use degraded::DegradedMember;
 #[cfg(feature = "http")]
 pub(crate) use degraded::WithDegraded;
-pub use drain::{DrainAdmin, DrainView};
-pub(crate) use faults::no_faults;
-pub use faults::{DiskFault, DiskFaultView, FaultAdmin, FaultKind, FaultRequest, FaultView, FaultsView};
+pub use drain::{DrainView};
+pub use faults::{DiskFault, DiskFaultView, FaultKind, FaultRequest, FaultView, FaultsView};
 pub use guard_rails::GuardRails;
-pub use hints::{HintAdmin, HintTarget, HintsLeft, HintsView, HintsWaited};
+pub use hints::{HintTarget, HintsLeft, HintsView, HintsWaited};
 pub use init::InitView;
-pub use layouts::LayoutAdmin;
 pub(crate) use nodes::{LatencyBucket, NodeEntry, NodeReport, NodesView, RequestCounts};
 pub use placement::{Overlap, Placement};
 pub use regions::{Reachability, RegionView, RegionsView};
-pub(crate) use repairs::{REPAIR_ID, unknown_repair};
-pub use repairs::{RepairAdmin, RepairBegun, RepairRequest, RepairView};
+pub(crate) use repairs::REPAIR_ID;
+pub use repairs::{RepairBegun, RepairRequest, RepairView};
 pub(crate) use replicas::{CopyState, ReplicaCopy, ReplicasView, SiblingPreview};
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) use routing::{DEGRADED_HEADER, MEMBER_HEADER, STALLING_HEADER};
-pub(crate) use routing::{MemberIdentity, RoutingMember, RoutingSource, RoutingTable};
-pub(crate) use snapshots::{SNAPSHOT_ID, unknown_snapshot};
+pub(crate) use routing::{MemberIdentity, RoutingMember, RoutingTable};
+pub(crate) use snapshots::SNAPSHOT_ID;
 pub use snapshots::{
-    SnapshotAdmin, SnapshotBegun, SnapshotMember, SnapshotRequest, SnapshotView, SnapshotsView, UnreachableMember,
+    SnapshotBegun, SnapshotMember, SnapshotRequest, SnapshotView, SnapshotsView, UnreachableMember,
 };
 pub use staleness::{BucketSamples, ReadSamples, StalenessCounts, StalenessView};
 pub use status::{
-    Addresses, ChangeView, HealthWarning, MemberView, Members, NodeView, OlderRing, OwnerView, Owners, PartitionView,
+    Addresses, ChangeView, HealthWarning, MemberView, Members, OlderRing, OwnerView, Owners, PartitionView,
     RingView, Status,
 };
-pub use tombstones::{GcBlocker, TombstoneAdmin, TombstonesView};
+pub use tombstones::{GcBlocker, TombstonesView};
 pub(crate) use workers::unknown_worker;
-pub use workers::{ScrubView, WorkerAdmin, WorkerCommand, WorkerView, WorkersView};
+pub use workers::{ScrubView, WorkerCommand, WorkerView, WorkersView};

@@ -3,32 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::layouts::OperationView;
-use crate::kv::{Error, ErrorCode};
 
 /// Prefix of repair operation IDs.
 pub(crate) const REPAIR_ID: &str = "repair-";
-
-/// On-demand repair. The default implementation rejects every request.
-pub trait RepairAdmin: Send + Sync {
-    /// Starts comparing this node's data with the other replicas and repairing differences.
-    fn begin_repair(&self, request: RepairRequest) -> Result<RepairBegun, Error> {
-        let _ = request;
-        Err(Error::not_serving("cannot repair: this node is not in a cluster"))
-    }
-
-    /// Returns the progress of a repair.
-    fn repair_operation(&self, id: &str) -> Result<OperationView, Error> {
-        Err(unknown_repair(id))
-    }
-}
-
-/// Returns the error for an unknown repair ID.
-#[must_use]
-pub(crate) fn unknown_repair(id: &str) -> Error {
-    let detail = format!("repair {id:?} not found; query the node that started it (only recent repairs are kept)");
-    Error::refused(ErrorCode::NotKnown, detail)
-}
 
 /// Scope and options of a repair.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]

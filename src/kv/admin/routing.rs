@@ -5,36 +5,16 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::kv::Error;
-use crate::platform::env::BoxFuture;
 
 /// The request header that names the member for which a request is meant.
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) const MEMBER_HEADER: &str = "quorate-member";
-/// The response header with [`RoutingSource::degraded_in_region`], unless that is zero.
+/// The response header with the number of degraded members in the node's region, unless that is zero.
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) const DEGRADED_HEADER: &str = "quorate-degraded";
-/// The response header of a node for which [`RoutingSource::is_stalling`] holds.
+/// The response header of a node that is degraded because its process keeps stalling.
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) const STALLING_HEADER: &str = "quorate-stalling";
-
-/// The part of a node that clients query to route their requests.
-pub trait RoutingSource: Send + Sync {
-    /// Returns the members and owners in this node's region.
-    fn routing_table(&self) -> Result<RoutingTable, Error>;
-    /// Returns this node's identity, if it is serving requests. Clients also use this to detect a frozen node.
-    fn member_identity(&self) -> BoxFuture<'_, Result<MemberIdentity, Error>>;
-    /// Checks that this node may serve a request that a client has routed to the member with this ID.
-    fn check_routed_request(&self, member: &[u8], writes: bool) -> Result<(), Error>;
-    /// Returns the number of degraded members in the routing table. Called for every response.
-    fn degraded_in_region(&self) -> usize {
-        0
-    }
-    /// Returns whether this node is degraded because its process keeps stalling.
-    fn is_stalling(&self) -> bool {
-        false
-    }
-}
 
 /// The members and owners in the responding node's region.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -84,7 +64,7 @@ pub struct RoutingMember {
 /// The identity of the responding node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
-pub struct MemberIdentity {
+pub(crate) struct MemberIdentity {
     /// The node's opaque ID in routing tables.
-    pub member: String,
+    pub(crate) member: String,
 }

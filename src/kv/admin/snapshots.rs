@@ -3,43 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::layouts::OperationView;
-use crate::kv::{Error, ErrorCode};
-use crate::platform::env::BoxFuture;
 
 /// Prefix of snapshot operation IDs.
 pub(crate) const SNAPSHOT_ID: &str = "snapshot-";
-
-/// Snapshot management. The default implementation cannot take snapshots.
-pub trait SnapshotAdmin: Send + Sync {
-    /// Starts a snapshot of all members.
-    fn begin_snapshot(&self, request: SnapshotRequest) -> Result<SnapshotBegun, Error> {
-        let _ = request;
-        Err(Error::not_serving("cannot take a snapshot: this node is not in a cluster"))
-    }
-
-    /// Returns the progress of a snapshot operation.
-    fn snapshot_operation(&self, id: &str) -> Result<OperationView, Error> {
-        Err(unknown_snapshot(id))
-    }
-
-    /// Lists the snapshots on all members.
-    fn snapshots(&self) -> BoxFuture<'_, Result<SnapshotsView, Error>> {
-        Box::pin(async { Ok(SnapshotsView::default()) })
-    }
-
-    /// Removes a snapshot from all members and returns the remaining ones.
-    fn remove_snapshot(&self, name: String) -> BoxFuture<'_, Result<SnapshotsView, Error>> {
-        Box::pin(async move { Err(unknown_snapshot(&name)) })
-    }
-}
-
-/// Returns the error for an unknown snapshot name or ID.
-#[must_use]
-pub(crate) fn unknown_snapshot(name: &str) -> Error {
-    let detail = format!("snapshot {name:?} not found; see `quorate snapshot list`");
-    Error::refused(ErrorCode::NotKnown, detail)
-}
 
 /// Request to take a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -1,99 +1,11 @@
 //! Node and cluster status: ownership, membership, health and readiness. The types are also the JSON response bodies.
 
-use std::sync::Arc;
-use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::HintsLeft;
 use super::layouts::WaitView;
-use super::{
-    BucketAdmin, DegradedMember, DrainAdmin, FaultAdmin, HintAdmin, HintsLeft, LayoutAdmin, NodesView, RegionsView,
-    RepairAdmin, ReplicasView, RoutingSource, SnapshotAdmin, StalenessView, TombstoneAdmin, WorkerAdmin,
-};
-use crate::kv::Error;
-use crate::platform::env::BoxFuture;
-use crate::platform::security::Security;
-use crate::protocol::types::ObjectId;
-
-/// The admin interface of a node. Methods that return no future read in-memory state and never block.
-pub trait NodeView:
-    LayoutAdmin + HintAdmin + WorkerAdmin + RepairAdmin + SnapshotAdmin + TombstoneAdmin + DrainAdmin + FaultAdmin
-{
-    /// Returns the replicas of an object.
-    fn owners(&self, id: &ObjectId) -> Result<Owners, Error>;
-    /// Returns a summary of the cluster as this node sees it.
-    fn status(&self) -> Status;
-    /// Returns the current partition placement.
-    fn ring(&self) -> RingView;
-    /// Checks that the node is ready, returning the reason if not: it accepts requests, the members that it can reach
-    /// consider it up, and its replicas count toward quorums. Needs no quorum, since an isolated node still accepts
-    /// writes at W = 1.
-    fn ready(&self) -> Result<(), String>;
-    /// Checks that the node is ready and counts fully toward quorums, or that no other member could take its clients.
-    fn strictly_ready(&self) -> Result<(), String> {
-        self.ready()
-    }
-    /// Lists what would make requests fail if another node stopped, such as members that are down or have a full disk.
-    /// Stop another node only if the list is empty.
-    fn readiness_gaps(&self) -> Vec<String> {
-        Vec::new()
-    }
-    /// Sheds load: if the node would not admit a read or write now, counts the rejection and returns `overloaded` with
-    /// a retry delay. Called before parsing, because an overloaded node rejects most requests.
-    fn refuse_if_behind(&self, writes: bool) -> Result<(), Error>;
-    /// Refreshes all metrics and returns them in the Prometheus text format.
-    fn metrics_text(&self) -> String;
-    /// Returns the reachability, round-trip time and backlog of each region.
-    fn regions_view(&self) -> RegionsView {
-        RegionsView::default()
-    }
-    /// Returns the region of the member with this name.
-    fn region_of(&self, _member: &str) -> Option<String> {
-        None
-    }
-    /// Returns the `host:port` of the members' admin listeners by member name, as far as this node knows them.
-    fn admin_addresses(&self) -> std::collections::BTreeMap<String, String> {
-        std::collections::BTreeMap::new()
-    }
-    /// Returns the members that this node considers degraded, which may include itself.
-    fn degraded_members(&self) -> Vec<DegradedMember> {
-        Vec::new()
-    }
-    /// Returns the results of staleness sampling.
-    fn staleness_view(&self) -> StalenessView {
-        StalenessView::default()
-    }
-    /// Collects a report from every member that responds within `timeout`.
-    fn nodes_view(&self, _timeout: Duration) -> BoxFuture<'_, NodesView> {
-        Box::pin(async { NodesView::default() })
-    }
-    /// Reads each owner's copy of an object, waiting at most `timeout`.
-    fn replicas(&self, _id: ObjectId, _timeout: Duration) -> BoxFuture<'_, Result<ReplicasView, Error>> {
-        Box::pin(async { Err(Error::not_serving("this node cannot show its replicas")) })
-    }
-    /// Lets the node's seeds create a cluster although they are fewer than three, and waits at most `timeout` for it.
-    fn init_cluster(&self, _timeout: Duration) -> BoxFuture<'_, Result<super::InitView, Error>> {
-        Box::pin(async { Err(Error::not_serving("this node cannot create a cluster")) })
-    }
-    /// Vouches for the node's clock, so that it serves requests that involve an expiry without a majority of the members.
-    /// That lasts until the node restarts or its clock steps. Fails if the members that it reaches contradict the clock.
-    fn confirm_clock(&self, _confirmation: super::ClockConfirmation) -> Result<super::ConfirmedClock, Error> {
-        Err(Error::not_serving("this node has no clock to confirm"))
-    }
-    /// Returns the certificates and tokens that the HTTP listeners enforce. The default is none.
-    fn security(&self) -> Arc<Security> {
-        Arc::default()
-    }
-    /// Returns the bucket administration interface, if supported.
-    fn bucket_admin(&self) -> Option<&dyn BucketAdmin> {
-        None
-    }
-    /// Returns the source of routing tables for clients, if supported.
-    fn routing(&self) -> Option<&dyn RoutingSource> {
-        None
-    }
-}
 
 /// Placement of an object.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]

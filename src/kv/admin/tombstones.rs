@@ -3,14 +3,6 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Tombstone GC inspection. The default implementation reports no tombstones.
-pub trait TombstoneAdmin: Send + Sync {
-    /// Returns the current backlog of the partitions whose GC this node coordinates.
-    fn tombstones_view(&self) -> TombstonesView {
-        TombstonesView::default()
-    }
-}
-
 /// Tombstone GC statistics of one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TombstonesView {

@@ -1,32 +1,11 @@
 //! Admin API for listing and controlling background workers.
 
 use std::str::FromStr;
-use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::kv::{Error, ErrorCode};
-
-/// Background worker control. The default implementation has no workers.
-pub trait WorkerAdmin: Send + Sync {
-    /// Lists this node's background workers.
-    fn workers_view(&self) -> WorkersView {
-        WorkersView::default()
-    }
-
-    /// Pauses, resumes or triggers a worker and returns its new status.
-    fn steer(&self, name: &str, command: WorkerCommand) -> Result<WorkerView, Error> {
-        let _ = command;
-        Err(unknown_worker(name, &self.workers_view()))
-    }
-
-    /// Pauses a worker, which resumes by itself after `time` unless it was already paused without a time limit.
-    fn pause_for(&self, name: &str, time: Duration) -> Result<WorkerView, Error> {
-        let _ = time;
-        Err(unknown_worker(name, &self.workers_view()))
-    }
-}
 
 /// A command for a background worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

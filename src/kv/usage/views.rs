@@ -1,14 +1,8 @@
 //! The usage of the whole cluster, as the HTTP API reports it.
 #![cfg_attr(not(feature = "http"), allow(dead_code, reason = "only the listeners report it"))]
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::platform::env::BoxFuture;
-use crate::protocol::types::Bucket;
 
 /// A bucket's size, and its requests in the last minute.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -80,13 +74,4 @@ pub(crate) struct HotEntry {
     pub(crate) address: Option<String>,
     pub(crate) requests: u64,
     pub(crate) bytes: u64,
-}
-
-/// Collects usage from all members that respond in time.
-pub(crate) trait UsageReports: Send + Sync {
-    /// Returns the statistics by bucket, and the members that are up and whose figures are missing or partial.
-    fn statistics(&self, timeout: Duration) -> BoxFuture<'_, (BTreeMap<String, BucketStatistics>, Vec<String>)>;
-
-    /// Returns rankings of one bucket or of all, which are not yet filtered by the caller's rights or cut to length.
-    fn hot<'a>(&'a self, only: Option<&'a Bucket>, timeout: Duration) -> BoxFuture<'a, HotView>;
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::kv::admin::{
-    DiskFault, DiskFaultView, FaultAdmin, FaultKind, FaultRequest, FaultView, FaultsView, no_faults,
+    DiskFault, DiskFaultView, FaultKind, FaultRequest, FaultView, FaultsView,
 };
 use crate::kv::{Error, ErrorCode};
 use crate::node::state::NodeState;
@@ -64,13 +64,16 @@ pub(crate) struct FaultInjection {
     pub(crate) host: Arc<dyn FaultHost>,
 }
 
-impl FaultAdmin for Node {
-    fn faults_view(&self) -> Result<FaultsView, Error> {
+#[doc(hidden)]
+impl Node {
+    /// Returns the faults active on this node.
+    pub fn faults_view(&self) -> Result<FaultsView, Error> {
         let faults = active_faults(&self.services().state).ok_or_else(no_faults)?;
         Ok(FaultsView { node: self.services().state.config.node.name.clone(), faults })
     }
 
-    fn set_fault(&self, request: FaultRequest) -> Result<FaultsView, Error> {
+    /// Injects or clears faults and returns those now active.
+    pub fn set_fault(&self, request: FaultRequest) -> Result<FaultsView, Error> {
         let Some(broken) = &self.services().state.fault_injection else { return Err(no_faults()) };
         let me = &self.services().state.config.node.name;
         let unknown = |name: &str| {
@@ -125,7 +128,8 @@ impl FaultAdmin for Node {
         self.faults_view()
     }
 
-    fn disk_fault_view(&self) -> Result<DiskFaultView, Error> {
+    /// Returns the fault injected into this node's disk.
+    pub fn disk_fault_view(&self) -> Result<DiskFaultView, Error> {
         self.services()
             .state
             .fault_injection
@@ -134,7 +138,8 @@ impl FaultAdmin for Node {
             .ok_or_else(no_faults)
     }
 
-    fn set_disk_fault(&self, fault: DiskFault) -> Result<DiskFaultView, Error> {
+    /// Injects a disk fault, replacing any earlier one. [`FaultKind::Heal`] clears it.
+    pub fn set_disk_fault(&self, fault: DiskFault) -> Result<DiskFaultView, Error> {
         let services = self.services();
         let injection = services.state.fault_injection.as_ref().ok_or_else(no_faults)?;
         let time = match fault {
@@ -199,4 +204,8 @@ pub(crate) fn emulate_round_trip(node: &Node, address: &str, round_trip: Duratio
     if let Some(injection) = &node.services().state.fault_injection {
         injection.links.set_round_trip(address, round_trip);
     }
+}
+
+fn no_faults() -> Error {
+    Error::refused(ErrorCode::NotKnown, "fault injection is disabled; restart the node with --enable-faults")
 }

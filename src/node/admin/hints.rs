@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use crate::dynamo::replica::TargetHintStats;
-use crate::kv::admin::{HintAdmin, HintTarget, HintsLeft, HintsView, HintsWaited};
+use crate::kv::admin::{HintTarget, HintsLeft, HintsView, HintsWaited};
 use crate::kv::wire::date;
 use crate::node::Node;
 use crate::platform::env::BoxFuture;
 use crate::platform::metrics::HintDropReason;
 use crate::protocol::types::{StoreId, Wall};
 
-impl HintAdmin for Node {
-    fn hints_view(&self) -> HintsView {
+#[doc(hidden)]
+impl Node {
+    /// Returns the hints pending on this node, by target.
+    pub fn hints_view(&self) -> HintsView {
         let node = &self.services().state;
         let stats = node.replica.hints();
         let metrics = &node.metrics.hints;
@@ -48,7 +50,8 @@ impl HintAdmin for Node {
         }
     }
 
-    fn wait_for_hints(&self, timeout: Duration, until: Option<Wall>) -> BoxFuture<'_, HintsWaited> {
+    /// Waits up to `timeout` for the replay of all hints stored on this node up to `until` (default: now).
+    pub fn wait_for_hints(&self, timeout: Duration, until: Option<Wall>) -> BoxFuture<'_, HintsWaited> {
         let until = until.unwrap_or_else(|| self.services().state.env.clock.wall());
         Box::pin(async move {
             let node = &self.services().state;

@@ -13,14 +13,14 @@ use tracing::{info, warn};
 use crate::dynamo::cluster::{JoinState, LayoutManager, LayoutSnapshot, ProposalOutcome, ProposeError, prepare_layout};
 use crate::kv::admin::layouts::{
     AbortRequest, CommitRequest, ForceRequest, LayoutChangeStarted, LayoutSummary, LayoutView, OperationView,
-    PlanRequest, PlanView, SkipRequest, not_a_fleet_error,
+    PlanRequest, PlanView, SkipRequest,
 };
 use crate::kv::admin::plans::{
     PlanCache, change_started, committable, conflict, operation_id, parse_operation, plan_view, quoted, refused,
     summary, undecided,
 };
 use crate::kv::admin::progress::{LocalObservations, layout_view, operation_stage, operation_view};
-use crate::kv::admin::{ChangeView, LayoutAdmin};
+use crate::kv::admin::{ChangeView, };
 use crate::kv::wire::date;
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::node::Node;
@@ -176,36 +176,40 @@ impl LayoutAdminState {
     }
 }
 
-impl LayoutAdmin for Node {
-    fn layout(&self) -> LayoutView {
+#[doc(hidden)]
+impl Node {
+    /// Returns the known layouts and each member's progress.
+    pub fn layout(&self) -> LayoutView {
         self.services().layouts.layout()
     }
 
-    fn plan(&self, request: PlanRequest) -> BoxFuture<'_, Result<PlanView, Error>> {
+    /// Plans a change without applying it.
+    pub fn plan(&self, request: PlanRequest) -> BoxFuture<'_, Result<PlanView, Error>> {
         self.with_services(move |services| Box::pin(services.layouts.plan(request)))
     }
 
-    fn commit(&self, plan: String, request: CommitRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
+    /// Commits a plan's layout through consensus. Only the node that created the plan has it, and only briefly.
+    pub fn commit(&self, plan: String, request: CommitRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
         self.with_services(move |services| Box::pin(services.layouts.commit(plan, request)))
     }
 
-    fn skip(&self, request: SkipRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
+    /// Removes permanently dead members without a separate planning step.
+    pub fn skip(&self, request: SkipRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
         self.with_services(move |services| Box::pin(services.layouts.skip(request)))
     }
 
-    fn abort(&self, request: AbortRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
+    /// Aborts the layout change in progress.
+    pub fn abort(&self, request: AbortRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
         self.with_services(move |services| Box::pin(services.layouts.abort(request)))
     }
 
-    fn force(&self, request: ForceRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
+    /// Removes lost members without consensus. For a cluster that has lost a majority of its Paxos acceptors.
+    pub fn force(&self, request: ForceRequest) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
         self.with_services(move |services| Box::pin(services.layouts.append_forced(request)))
     }
 
-    fn accept_loss(&self) -> BoxFuture<'_, Result<LayoutChangeStarted, Error>> {
-        self.with_services(move |services| Box::pin(services.layouts.accept_loss()))
-    }
-
-    fn operation(&self, id: &str) -> Result<OperationView, Error> {
+    /// Returns the progress of a long-running operation.
+    pub fn operation(&self, id: &str) -> Result<OperationView, Error> {
         self.services().layouts.operation(id)
     }
 }
@@ -268,6 +272,7 @@ impl LayoutOperations {
         self.propose(plan, CommitRequest { version, force, accept_data_loss: false }).await
     }
 
+    /// Reopens the store buckets of a fleet that may have lost writes. Returns the layout in which they are open.
     pub(crate) async fn accept_loss(&self) -> Result<LayoutChangeStarted, Error> {
         let fleet = self.node.fleet.as_ref().ok_or_else(not_a_fleet_error)?;
         self.serving_layouts()?;
@@ -561,6 +566,12 @@ fn down_mover_warnings(snapshot: &LayoutSnapshot, next: &Layout, is_up: impl Fn(
     let warning =
         |member: &Member| format!("{} is down, and this change waits for it, because it must move data", member.name);
     next.members().iter().filter(is_awaited).map(warning).collect()
+}
+
+fn not_a_fleet_error() -> Error {
+    let detail = "this cluster is not a fleet (cluster.ephemeral), so it never closes its stores; to remove lost \
+        members, run `quorate layout skip`";
+    Error::refused(ErrorCode::LayoutRefused, detail)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::dynamo::repair::{Repaired, Scope, Worker};
 use crate::kv::admin::layouts::OperationView;
-use crate::kv::admin::{REPAIR_ID, RepairAdmin, RepairBegun, RepairRequest, RepairView, unknown_repair};
+use crate::kv::admin::{REPAIR_ID, RepairBegun, RepairRequest, RepairView};
 use crate::kv::{Error, ErrorCode};
 use crate::node::Node;
 use crate::node::lifecycle::workers::Workers;
@@ -50,12 +50,15 @@ impl RepairOperation {
     }
 }
 
-impl RepairAdmin for Node {
-    fn begin_repair(&self, request: RepairRequest) -> Result<RepairBegun, Error> {
+#[doc(hidden)]
+impl Node {
+    /// Starts comparing this node's data with the other replicas and repairing differences.
+    pub fn begin_repair(&self, request: RepairRequest) -> Result<RepairBegun, Error> {
         self.services().repairs.begin(request)
     }
 
-    fn repair_operation(&self, id: &str) -> Result<OperationView, Error> {
+    /// Returns the progress of a repair.
+    pub fn repair_operation(&self, id: &str) -> Result<OperationView, Error> {
         self.services().repairs.operation(id)
     }
 }
@@ -267,4 +270,9 @@ impl RepairOperations {
             ..OperationView::default()
         }
     }
+}
+
+fn unknown_repair(id: &str) -> Error {
+    let detail = format!("repair {id:?} not found; query the node that started it (only recent repairs are kept)");
+    Error::refused(ErrorCode::NotKnown, detail)
 }

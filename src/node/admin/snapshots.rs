@@ -10,8 +10,8 @@ use tokio_util::sync::CancellationToken;
 use crate::dynamo::repair::{Required, SnapshotRoundProgress, SnapshotWaitReason, Snapshots};
 use crate::kv::admin::layouts::OperationView;
 use crate::kv::admin::{
-    SNAPSHOT_ID, SnapshotAdmin, SnapshotBegun, SnapshotMember, SnapshotRequest, SnapshotView, SnapshotsView,
-    UnreachableMember, unknown_snapshot,
+    SNAPSHOT_ID, SnapshotBegun, SnapshotMember, SnapshotRequest, SnapshotView, SnapshotsView,
+    UnreachableMember,
 };
 use crate::kv::wire::date;
 use crate::kv::{Error, ErrorCode};
@@ -111,20 +111,25 @@ fn view(manifest: &Manifest, holders: &BTreeSet<String>) -> SnapshotView {
     }
 }
 
-impl SnapshotAdmin for Node {
-    fn begin_snapshot(&self, request: SnapshotRequest) -> Result<SnapshotBegun, Error> {
+#[doc(hidden)]
+impl Node {
+    /// Starts a snapshot of all members.
+    pub fn begin_snapshot(&self, request: SnapshotRequest) -> Result<SnapshotBegun, Error> {
         self.services().snapshots.begin(request, Required::All)
     }
 
-    fn snapshot_operation(&self, id: &str) -> Result<OperationView, Error> {
+    /// Returns the progress of a snapshot operation.
+    pub fn snapshot_operation(&self, id: &str) -> Result<OperationView, Error> {
         self.services().snapshots.operation(id)
     }
 
-    fn snapshots(&self) -> BoxFuture<'_, Result<SnapshotsView, Error>> {
+    /// Lists the snapshots on all members.
+    pub fn snapshots(&self) -> BoxFuture<'_, Result<SnapshotsView, Error>> {
         self.with_services(move |services| Box::pin(services.snapshots.list()))
     }
 
-    fn remove_snapshot(&self, name: String) -> BoxFuture<'_, Result<SnapshotsView, Error>> {
+    /// Removes a snapshot from all members and returns the remaining ones.
+    pub fn remove_snapshot(&self, name: String) -> BoxFuture<'_, Result<SnapshotsView, Error>> {
         self.with_services(move |services| Box::pin(services.snapshots.remove(name)))
     }
 }
@@ -227,4 +232,9 @@ impl SnapshotOperations {
         let workers = workers.ok_or_else(|| Error::not_serving("this node is not serving yet"))?;
         Ok(workers.snapshots.clone())
     }
+}
+
+fn unknown_snapshot(name: &str) -> Error {
+    let detail = format!("snapshot {name:?} not found; see `quorate snapshot list`");
+    Error::refused(ErrorCode::NotKnown, detail)
 }

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use crate::dynamo::repair::GcBacklog;
-use crate::kv::admin::{GcBlocker, TombstoneAdmin, TombstonesView};
+use crate::kv::admin::{GcBlocker, TombstonesView};
 use crate::node::Node;
 use crate::node::lifecycle::workers::Workers;
 use crate::protocol::types::StoreId;
 
-impl TombstoneAdmin for Node {
-    fn tombstones_view(&self) -> TombstonesView {
+#[doc(hidden)]
+impl Node {
+    /// Returns the current backlog of the partitions whose GC this node coordinates.
+    pub fn tombstones_view(&self) -> TombstonesView {
         let state = &self.services().state;
         let metrics = &state.metrics.collect;
         let node = state.config.node.name.clone();

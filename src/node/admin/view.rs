@@ -1,4 +1,4 @@
-//! Implements [`NodeView`]: the node's own status and metrics. `inspect` builds the views of the cluster.
+//! The node's own status and metrics. `inspect` builds the views of the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use crate::dynamo::cluster::JoinState;
 use crate::dynamo::replica::TargetHintStats;
 use crate::kv::Error;
 use crate::kv::admin::{
-    BucketAdmin, ClockConfirmation, ConfirmedClock, DegradedMember, HealthWarning, HintsLeft, InitView, NodeReport,
-    NodeView, NodesView, Owners, RegionsView, ReplicasView, RingView, RoutingSource, StalenessView, Status,
+    ClockConfirmation, ConfirmedClock, DegradedMember, HealthWarning, HintsLeft, InitView, NodeReport,
+    NodesView, Owners, RegionsView, ReplicasView, RingView, StalenessView, Status,
 };
 use crate::kv::usage::Effect;
 use crate::node::inspect::build_report;
@@ -25,13 +25,16 @@ use crate::platform::security::Security;
 use crate::protocol::ring::Layout;
 use crate::protocol::types::{ObjectId, StoreId};
 
-impl NodeView for Node {
-    fn owners(&self, id: &ObjectId) -> Result<Owners, Error> {
+#[doc(hidden)]
+impl Node {
+    /// Returns the replicas of an object.
+    pub fn owners(&self, id: &ObjectId) -> Result<Owners, Error> {
         let state = &self.services().state;
         state.inspector.owners(id, state.token_keys().as_deref())
     }
 
-    fn status(&self) -> Status {
+    /// Returns a summary of the cluster as this node sees it.
+    pub fn status(&self) -> Status {
         let services = self.services();
         let node = &services.state;
         let layout = node.layout_manager.newest();
@@ -58,32 +61,39 @@ impl NodeView for Node {
         }
     }
 
-    fn ring(&self) -> RingView {
+    /// Returns the current partition placement.
+    pub fn ring(&self) -> RingView {
         self.services().state.inspector.ring()
     }
 
-    fn ready(&self) -> Result<(), String> {
+    /// Checks that the node is ready, returning the reason if not: it accepts requests, the members that it can reach
+    /// consider it up, and its replicas count toward quorums. Needs no quorum, since an isolated node still accepts
+    /// writes at W = 1.
+    pub fn ready(&self) -> Result<(), String> {
         self.services().readiness.check()
     }
 
-    fn strictly_ready(&self) -> Result<(), String> {
-        self.services().readiness.check_strictly()
-    }
-
-    fn readiness_gaps(&self) -> Vec<String> {
+    /// Lists what would make requests fail if another node stopped, such as members that are down or have a full disk.
+    /// Stop another node only if the list is empty.
+    pub fn readiness_gaps(&self) -> Vec<String> {
         self.services().readiness.gaps()
     }
 
-    fn init_cluster(&self, timeout: Duration) -> BoxFuture<'_, Result<InitView, Error>> {
+    /// Lets the node's seeds create a cluster although they are fewer than three, and waits at most `timeout` for it.
+    pub fn init_cluster(&self, timeout: Duration) -> BoxFuture<'_, Result<InitView, Error>> {
         let state = Arc::clone(&self.services().state);
         Box::pin(async move { super::init::init_within(&state, timeout).await })
     }
 
-    fn confirm_clock(&self, confirmation: ClockConfirmation) -> Result<ConfirmedClock, Error> {
+    /// Vouches for the node's clock, so that it serves requests that involve an expiry without a majority of the members.
+    /// That lasts until the node restarts or its clock steps. Fails if the members that it reaches contradict the clock.
+    pub fn confirm_clock(&self, confirmation: ClockConfirmation) -> Result<ConfirmedClock, Error> {
         super::clock::confirm(&self.services().state, &confirmation)
     }
 
-    fn refuse_if_behind(&self, writes: bool) -> Result<(), Error> {
+    /// Sheds load: if the node would not admit a read or write now, counts the rejection and returns `overloaded` with
+    /// a retry delay. Called before parsing, because an overloaded node rejects most requests.
+    pub(crate) fn refuse_if_behind(&self, writes: bool) -> Result<(), Error> {
         let metrics = &self.services().state.metrics;
         self.services()
             .state
@@ -92,34 +102,31 @@ impl NodeView for Node {
             .inspect_err(|_| if writes { &metrics.writes } else { &metrics.reads }.record_early_rejection())
     }
 
-    fn regions_view(&self) -> RegionsView {
+    /// Returns the reachability, round-trip time and backlog of each region.
+    pub fn regions_view(&self) -> RegionsView {
         summarize_regions(&self.services().state)
     }
 
-    fn region_of(&self, name: &str) -> Option<String> {
-        self.services().state.inspector.region_of(name)
-    }
-
-    fn admin_addresses(&self) -> std::collections::BTreeMap<String, String> {
-        self.services().state.inspector.admin_addresses()
-    }
-
-    fn degraded_members(&self) -> Vec<DegradedMember> {
+    /// Returns the members that this node considers degraded, which may include itself.
+    pub fn degraded_members(&self) -> Vec<DegradedMember> {
         let members = self.services().state.inspector.degraded_members().into_iter();
         members.map(|(name, cause)| DegradedMember { name, cause: cause.as_str().into() }).collect()
     }
 
-    fn staleness_view(&self) -> StalenessView {
+    /// Returns the results of staleness sampling.
+    pub fn staleness_view(&self) -> StalenessView {
         summarize_staleness(&self.services().state)
     }
 
-    fn nodes_view(&self, timeout: Duration) -> BoxFuture<'_, NodesView> {
+    /// Collects a report from every member that responds within `timeout`.
+    pub(crate) fn nodes_view(&self, timeout: Duration) -> BoxFuture<'_, NodesView> {
         self.with_services(move |services| {
             Box::pin(services.state.inspector.collect_reports(|| report_of(services), timeout))
         })
     }
 
-    fn replicas(&self, id: ObjectId, timeout: Duration) -> BoxFuture<'_, Result<ReplicasView, Error>> {
+    /// Reads each owner's copy of an object, waiting at most `timeout`.
+    pub fn replicas(&self, id: ObjectId, timeout: Duration) -> BoxFuture<'_, Result<ReplicasView, Error>> {
         self.with_services(move |services| {
             Box::pin(async move {
                 // Rate limits apply, but the request is not counted: the console repeats it while it shows a key, which
@@ -132,19 +139,13 @@ impl NodeView for Node {
         })
     }
 
-    fn bucket_admin(&self) -> Option<&dyn BucketAdmin> {
-        Some(self)
-    }
-
-    fn routing(&self) -> Option<&dyn RoutingSource> {
-        Some(self)
-    }
-
-    fn security(&self) -> Arc<Security> {
+    /// Returns the certificates and tokens that the HTTP listeners enforce.
+    pub fn security(&self) -> Arc<Security> {
         Arc::clone(&self.services().state.security)
     }
 
-    fn metrics_text(&self) -> String {
+    /// Refreshes all metrics and returns them in the Prometheus text format.
+    pub fn metrics_text(&self) -> String {
         metrics::text(&self.services().state)
     }
 }

@@ -6,13 +6,15 @@ use tracing::info;
 
 use crate::dynamo::repair::{Report, Worker, WorkerStatus};
 use crate::kv::Error;
-use crate::kv::admin::{ScrubView, WorkerAdmin, WorkerCommand, WorkerView, WorkersView, unknown_worker};
+use crate::kv::admin::{ScrubView, WorkerCommand, WorkerView, WorkersView, unknown_worker};
 use crate::kv::wire::date;
 use crate::node::Node;
 use crate::node::state::NodeState;
 
-impl WorkerAdmin for Node {
-    fn workers_view(&self) -> WorkersView {
+#[doc(hidden)]
+impl Node {
+    /// Lists this node's background workers.
+    pub fn workers_view(&self) -> WorkersView {
         let workers = self.services().state.worker_registry.all().iter().map(view).collect();
         WorkersView {
             node: self.services().state.config.node.name.clone(),
@@ -21,7 +23,8 @@ impl WorkerAdmin for Node {
         }
     }
 
-    fn steer(&self, name: &str, command: WorkerCommand) -> Result<WorkerView, Error> {
+    /// Pauses, resumes or triggers a worker and returns its new status.
+    pub fn steer(&self, name: &str, command: WorkerCommand) -> Result<WorkerView, Error> {
         let node = &self.services().state;
         let worker = node.worker_registry.named(name).ok_or_else(|| unknown_worker(name, &self.workers_view()))?;
 
@@ -36,7 +39,8 @@ impl WorkerAdmin for Node {
         Ok(view(&worker))
     }
 
-    fn pause_for(&self, name: &str, time: Duration) -> Result<WorkerView, Error> {
+    /// Pauses a worker, which resumes by itself after `time` unless it was already paused without a time limit.
+    pub fn pause_for(&self, name: &str, time: Duration) -> Result<WorkerView, Error> {
         let node = &self.services().state;
         let worker = node.worker_registry.named(name).ok_or_else(|| unknown_worker(name, &self.workers_view()))?;
 

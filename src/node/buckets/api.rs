@@ -1,11 +1,11 @@
-//! Implements [`BucketAdmin`] for a node, and the calls of bucket handles that build on it.
+//! A node's calls for bucket administration, and the calls of bucket handles that build on them.
 
 use std::time::Duration;
 
 use super::{confirmation, guard_rails, purge, stranded};
 use crate::features::cache::Source;
 use crate::kv::admin::{
-    BucketAdmin, BucketDetails, BucketList, BucketSpec, BucketValues, BucketView, Buckets, CacheView, GuardRails,
+    BucketDetails, BucketList, BucketSpec, BucketValues, BucketView, Buckets, CacheView, GuardRails,
     Placement, Precondition, PurgeOptions,
 };
 use crate::kv::defaults::{CONFIGURE_TIMEOUT, accept_repeat, parse_spec, replace_any};
@@ -16,32 +16,40 @@ use crate::node::Node;
 use crate::platform::env::BoxFuture;
 use crate::protocol::types::Bucket;
 
-impl BucketAdmin for Node {
-    fn bucket_values(&self, bucket: &Bucket) -> BucketValues {
+#[doc(hidden)]
+impl Node {
+    /// Returns a bucket's overrides of the cluster defaults. Does not block.
+    pub fn bucket_values(&self, bucket: &Bucket) -> BucketValues {
         self.services().catalog.bucket_values(bucket)
     }
 
-    fn guard_rails(&self, bucket: &Bucket) -> GuardRails {
+    /// Returns the bucket's limits and protection. Does not block.
+    pub fn guard_rails(&self, bucket: &Bucket) -> GuardRails {
         guard_rails::of(&self.services().state, bucket)
     }
 
-    fn group_by(&self, bucket: &Bucket) -> Option<char> {
+    /// Returns the bucket's `group_by`. Does not block.
+    pub fn group_by(&self, bucket: &Bucket) -> Option<char> {
         self.services().catalog.group_by(bucket)
     }
 
-    fn is_linearizable(&self, bucket: &Bucket) -> bool {
+    /// Returns whether the bucket has `mode=linearizable`. Does not block.
+    pub fn is_linearizable(&self, bucket: &Bucket) -> bool {
         self.services().catalog.is_linearizable(bucket)
     }
 
-    fn has_change_feed(&self, bucket: &Bucket) -> bool {
+    /// Returns whether the bucket has `changes=true`. Does not block.
+    pub fn has_change_feed(&self, bucket: &Bucket) -> bool {
         self.services().state.newest_layout().is_ok_and(|layout| layout.settings(bucket).feed().is_some())
     }
 
-    fn lock_clock_drift(&self, bucket: &Bucket) -> Option<Duration> {
+    /// Returns the cluster's `max_clock_drift` if the bucket is linearizable. Does not block.
+    pub fn lock_clock_drift(&self, bucket: &Bucket) -> Option<Duration> {
         self.services().catalog.is_linearizable(bucket).then(|| self.config().cluster.max_clock_drift)
     }
 
-    fn placement(&self, bucket: &Bucket) -> Option<Placement> {
+    /// Returns the replicas that a bucket has. Does not block.
+    pub fn placement(&self, bucket: &Bucket) -> Option<Placement> {
         Some(Placement::new(
             &self.services().state.layout_manager.snapshot()?.chain,
             bucket,
@@ -49,34 +57,58 @@ impl BucketAdmin for Node {
         ))
     }
 
-    fn cache_view(&self, bucket: &Bucket) -> Option<CacheView> {
+    /// Returns the settings specific to a cache bucket, or `None` for a store bucket. Does not block.
+    pub fn cache_view(&self, bucket: &Bucket) -> Option<CacheView> {
         let cache = self.services().state.cache.bucket(bucket)?;
         (cache.source != Source::Unknown).then(|| CacheView::from(&cache.settings))
     }
 
-    fn backing_bucket(&self, bucket: &Bucket) -> Option<Bucket> {
+    /// Returns the store bucket that a cache bucket reads and writes, if any. Does not block.
+    pub fn backing_bucket(&self, bucket: &Bucket) -> Option<Bucket> {
         self.services().state.cache.bucket(bucket)?.backing().cloned()
     }
 
-    fn load_timeout(&self, bucket: &Bucket) -> Option<Duration> {
+    /// Returns the time limit for a load if this is a cache bucket. It is zero without a source. Does not block.
+    pub fn load_timeout(&self, bucket: &Bucket) -> Option<Duration> {
         let cache = self.services().state.cache.bucket(bucket)?;
         let has_source = matches!(cache.source, Source::Origin(_) | Source::Backing(_));
         Some(if has_source { cache.load_timeout() } else { Duration::ZERO })
     }
 
-    fn bucket(&self, bucket: &Bucket) -> Result<BucketView, Error> {
+    /// Returns a bucket's effective settings, whether or not it is configured.
+    pub fn bucket(&self, bucket: &Bucket) -> Result<BucketView, Error> {
         self.services().catalog.bucket_view(bucket)
     }
 
-    fn buckets(&self) -> Result<Buckets, Error> {
+    /// Adds the settings that `view` lacks.
+    pub(crate) fn bucket_details(&self, view: BucketView) -> BucketDetails {
+        let bucket = Bucket::new(&view.bucket).ok();
+        let bucket = bucket.as_ref();
+        let drift = bucket.and_then(|bucket| self.lock_clock_drift(bucket));
+        BucketDetails {
+            cache: bucket.and_then(|bucket| self.cache_view(bucket)),
+            max_clock_drift: drift.map(|drift| format!("{}ms", drift.as_micros().div_ceil(1_000))),
+            changes: bucket.is_some_and(|bucket| self.has_change_feed(bucket)),
+            only_listed_regions: view.n == 0 && !view.regions.is_empty(),
+            group_by: bucket.and_then(|bucket| self.group_by(bucket)).map(String::from),
+            placement: bucket.and_then(|bucket| self.placement(bucket)),
+            guard_rails: bucket.map(|bucket| self.guard_rails(bucket)).unwrap_or_default(),
+            view,
+        }
+    }
+
+    /// Lists the configured buckets.
+    pub fn buckets(&self) -> Result<Buckets, Error> {
         self.services().catalog.configured()
     }
 
-    fn all_buckets(&self, timeout: Duration) -> BoxFuture<'_, Result<BucketList, Error>> {
+    /// Lists the buckets that have settings or data, and reports gaps in the result.
+    pub fn all_buckets(&self, timeout: Duration) -> BoxFuture<'_, Result<BucketList, Error>> {
         self.with_services(move |services| Box::pin(services.catalog.all(timeout)))
     }
 
-    fn set_bucket(
+    /// Creates or updates a bucket. The returned flag is true if it was created.
+    pub fn set_bucket(
         &self,
         bucket: Bucket,
         spec: BucketSpec,
@@ -88,11 +120,13 @@ impl BucketAdmin for Node {
         })
     }
 
-    fn purge_bucket(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketView, Error>> {
+    /// Permanently deletes a bucket's data on all nodes.
+    pub fn purge_bucket(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketView, Error>> {
         self.purge_bucket_if(bucket, Precondition::default(), timeout)
     }
 
-    fn purge_bucket_if(
+    /// Purges a bucket if `guard` holds.
+    pub fn purge_bucket_if(
         &self,
         bucket: Bucket,
         guard: Precondition,
@@ -101,7 +135,8 @@ impl BucketAdmin for Node {
         self.purge_bucket_with(bucket, PurgeOptions::default(), guard, timeout)
     }
 
-    fn purge_bucket_with(
+    /// Purges or deletes a bucket if `guard` holds.
+    pub fn purge_bucket_with(
         &self,
         bucket: Bucket,
         options: PurgeOptions,
@@ -113,7 +148,8 @@ impl BucketAdmin for Node {
         })
     }
 
-    fn wait_for_settings<'a>(
+    /// Returns what a request with this `timeout` must await before it uses [`Self::bucket_values`], if anything.
+    pub fn wait_for_settings<'a>(
         &'a self,
         bucket: &'a Bucket,
         timeout: Duration,
@@ -126,11 +162,13 @@ impl BucketAdmin for Node {
         }))
     }
 
-    fn confirm_settings(&self, timeout: Duration) -> BoxFuture<'_, Result<(), Error>> {
+    /// Fetches the settings of all buckets from a majority of the members.
+    pub fn confirm_settings(&self, timeout: Duration) -> BoxFuture<'_, Result<(), Error>> {
         self.with_services(move |services| Box::pin(confirmation::read_now(&services.state, timeout)))
     }
 
-    fn stranded_keys(
+    /// Lists a page of the keys, with their values, that a creation or purge hid on members it could not reach.
+    pub fn stranded_keys(
         &self,
         bucket: Bucket,
         cursor: Option<ListCursor>,
@@ -143,11 +181,13 @@ impl BucketAdmin for Node {
         self.with_services(move |services| Box::pin(stranded::list(&services.state, bucket, cursor, timeout)))
     }
 
-    fn discard_stranded_keys(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<(), Error>> {
+    /// Permanently deletes the bucket's stranded keys. Fails unless they have all been listed.
+    pub fn discard_stranded_keys(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<(), Error>> {
         self.with_services(move |services| Box::pin(stranded::discard(&services.state, bucket, timeout)))
     }
 
-    fn delete_bucket(
+    /// Deletes a bucket's data and settings. Later writes to the same name use the cluster defaults.
+    pub fn delete_bucket(
         &self,
         bucket: Bucket,
         guard: Precondition,
@@ -182,7 +222,7 @@ pub(crate) async fn ensure_settings(
         if let Some(wait) = node.wait_for_settings(bucket, CONFIGURE_TIMEOUT) {
             wait.await?;
         }
-        Ok(BucketDetails::new(node, node.bucket(bucket)?))
+        Ok(node.bucket_details(node.bucket(bucket)?))
     };
 
     let read_confirmed = || async {

@@ -1,25 +1,31 @@
-//! Implements [`Availability`] for a node.
+//! A node's ability to serve requests, for the Redis listener. No method blocks or contacts another node.
 
 use super::margin::owners_in_placement;
-use crate::kv::availability::Availability;
 use crate::node::Node;
 use crate::protocol::quorum::{Level, requirement};
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
-impl Availability for Node {
-    fn is_draining(&self) -> bool {
+impl Node {
+    /// Returns whether the node is drained or shutting down. Cheap enough to call for each request.
+    pub(crate) fn is_draining(&self) -> bool {
         self.services().state.is_draining()
     }
 
-    fn store(&self) -> StoreId {
+    /// Returns the ID of this node's store.
+    pub(crate) fn store(&self) -> StoreId {
         self.services().state.store()
     }
 
-    fn is_up(&self, store: StoreId) -> bool {
+    /// Returns whether this node considers a member to be up.
+    pub(crate) fn is_up(&self, store: StoreId) -> bool {
         self.services().state.peers.up().is_up(store)
     }
 
-    fn can_meet_level(&self, bucket: &Bucket, level: Level, sloppy: bool) -> bool {
+    /// Returns whether enough replicas are up to meet `level` in at least half of a store bucket's partitions.
+    ///
+    /// A stricter rule would take every node out of service when a few partitions lose their quorum. While a member is
+    /// down, this visits each partition.
+    pub(crate) fn can_meet_level(&self, bucket: &Bucket, level: Level, sloppy: bool) -> bool {
         let node = &self.services().state;
         let Some(snapshot) = node.layout_manager.snapshot() else { return false };
         let layout = snapshot.view().read_layout();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::margin::{Impairment, Stopping, describe_buckets_without_margin, impaired_members};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::peers::HEARTBEAT_EVERY;
-use crate::kv::admin::{DrainAdmin, DrainView, HintsLeft};
+use crate::kv::admin::{DrainView, HintsLeft};
 use crate::node::Node;
 use crate::node::buckets::catalog::Catalog;
 use crate::node::state::NodeState;
@@ -22,8 +22,10 @@ use crate::protocol::types::Mono;
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-impl DrainAdmin for Node {
-    fn drain_view(&self) -> DrainView {
+#[doc(hidden)]
+impl Node {
+    /// Returns the drain progress.
+    pub fn drain_view(&self) -> DrainView {
         let services = self.services();
         let node = &services.state;
         // Read this before the hints, so that a write finishing in between appears in one of the two.
@@ -52,7 +54,8 @@ impl DrainAdmin for Node {
         DrainView { node: node.config.node.name.clone(), state: state.into(), under_way, hints, risks }
     }
 
-    fn set_draining(&self, drains: bool) -> DrainView {
+    /// Stops or resumes accepting new client requests.
+    pub fn set_draining(&self, drains: bool) -> DrainView {
         if drains {
             self.drain();
         } else {

@@ -9,7 +9,6 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
-use crate::node::admin::backups::BackupRequests;
 use crate::node::admin::view::report_of;
 use crate::node::{Node, NodeServices, StartError};
 use crate::platform::transport::address::{host_of, is_loopback};
@@ -125,11 +124,7 @@ impl BoundListeners {
             state.gossiper.advertise_admin_address(address);
         }
 
-        let kv = Arc::new(node.clone());
-        let view = Arc::new(node.clone());
-        let api = Api::new(kv, view, Arc::clone(metrics), env.clone(), listeners.requests.clone());
-        let api = api.with_backups(Arc::new(BackupRequests(Arc::clone(&services))));
-        let api = api.with_usage(Arc::clone(&state.usage) as _);
+        let api = Api::new(node, listeners.requests.clone());
         let api = Arc::new(api.with_response_budget(Arc::clone(&listeners.responses)));
 
         let clients = Connections::new();
@@ -165,17 +160,9 @@ impl BoundListeners {
 
         #[cfg(feature = "redis")]
         if let (Some(socket), Some(address)) = (self.redis, listeners.redis_addr) {
-            let options = &node.options().redis;
             let requests = listeners.requests.clone();
-            let server = RedisServer::start(
-                redis_services(node),
-                options,
-                requests,
-                Arc::clone(&api.bodies),
-                Arc::clone(&listeners.responses),
-                Arc::clone(metrics),
-                env.clone(),
-            );
+            let responses = Arc::clone(&listeners.responses);
+            let server = RedisServer::start(node, &node.options().redis, requests, Arc::clone(&api.bodies), responses);
             let port = RedisPort {
                 server,
                 address,
@@ -186,18 +173,6 @@ impl BoundListeners {
             listeners.tasks.spawn(port.serve(socket));
         }
         listeners.tasks.close();
-    }
-}
-
-#[cfg(feature = "redis")]
-pub(crate) fn redis_services(node: &Node) -> crate::server::redis::Services {
-    let directory = Arc::new(crate::features::clients::Directory(node.services().state.peers.clone()));
-    crate::server::redis::Services {
-        node: Arc::new(node.clone()),
-        signals: Arc::clone(&node.services().state.watches) as _,
-        broker: Arc::clone(&node.services().state.broker) as _,
-        directory,
-        meter: Arc::clone(&node.services().state.usage.meter),
     }
 }
 

@@ -19,6 +19,8 @@ pub(super) mod membership_file;
 pub(super) mod options;
 pub(super) mod readiness;
 pub(super) mod reconfigure;
+#[cfg(feature = "redis")]
+pub(super) mod redis_options;
 pub(super) mod rejoin;
 mod relocation;
 pub(super) mod resources;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::kv::Error;
-use crate::kv::admin::{MemberIdentity, RoutingMember, RoutingSource, RoutingTable};
+use crate::kv::admin::{MemberIdentity, RoutingMember, RoutingTable};
 use crate::node::Node;
 use crate::node::state::NodeState;
 use crate::platform::env::BoxFuture;
@@ -31,8 +31,10 @@ fn members_in_region(snapshot: &LayoutSnapshot) -> impl Iterator<Item = (MemberI
     members.filter(|(_, member)| snapshot.chain.member(member.store).is_some_and(|now| now.region == snapshot.region()))
 }
 
-impl RoutingSource for Node {
-    fn routing_table(&self) -> Result<RoutingTable, Error> {
+#[doc(hidden)]
+impl Node {
+    /// Returns the members and owners in this node's region.
+    pub fn routing_table(&self) -> Result<RoutingTable, Error> {
         let node = &self.services().state;
         let snapshot = serving_snapshot(node)?;
         // The owners in a newer layout forward requests until they have their data.
@@ -74,14 +76,16 @@ impl RoutingSource for Node {
         })
     }
 
-    fn member_identity(&self) -> BoxFuture<'_, Result<MemberIdentity, Error>> {
+    /// Returns this node's identity, if it is serving requests. Clients also use this to detect a frozen node.
+    pub(crate) fn member_identity(&self) -> BoxFuture<'_, Result<MemberIdentity, Error>> {
         Box::pin(async move {
             self.services().state.wait_while_paused().await;
             Ok(MemberIdentity { member: own_member_id(&self.services().state)? })
         })
     }
 
-    fn check_routed_request(&self, member: &[u8], writes: bool) -> Result<(), Error> {
+    /// Checks that this node may serve a request that a client has routed to the member with this ID.
+    pub(crate) fn check_routed_request(&self, member: &[u8], writes: bool) -> Result<(), Error> {
         let detail = if own_member_id(&self.services().state)?.as_bytes() != member {
             "this node is not the member in Quorate-Member; fetch /v1/routing again"
         } else if writes && self.services().state.peers.has_stalled(STALE_WRITE_TIME) {
@@ -93,7 +97,8 @@ impl RoutingSource for Node {
         Err(Error::not_serving(detail))
     }
 
-    fn degraded_in_region(&self) -> usize {
+    /// Returns the number of degraded members in the routing table. Called for every response.
+    pub(crate) fn degraded_in_region(&self) -> usize {
         let up = self.services().state.peers.up();
         if up.avoided().next().is_none() {
             return 0;
@@ -102,7 +107,8 @@ impl RoutingSource for Node {
         members_in_region(&snapshot).filter(|(_, member)| up.degradation(member.store).is_some()).count()
     }
 
-    fn is_stalling(&self) -> bool {
+    /// Returns whether this node is degraded because its process keeps stalling.
+    pub(crate) fn is_stalling(&self) -> bool {
         self.services().state.peers.own_degradation() == Some(Cause::Stalls)
     }
 }

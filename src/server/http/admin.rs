@@ -21,7 +21,7 @@ use crate::kv::admin::layouts::{
 };
 use crate::kv::admin::{
     ClockConfirmation, ConfirmedClock, DiskFault, DiskFaultView, DrainView, FaultRequest, FaultsView, HintsView,
-    HintsWaited, InitView, LayoutAdmin, Members, NodesView, REPAIR_ID, RegionsView, RepairBegun, RepairRequest,
+    HintsWaited, InitView, Members, NodesView, REPAIR_ID, RegionsView, RepairBegun, RepairRequest,
     RingView, SNAPSHOT_ID, SnapshotBegun, SnapshotRequest, SnapshotsView, StalenessView, Status, TombstonesView,
     WithDegraded, WorkerCommand, WorkerView, WorkersView,
 };
@@ -228,7 +228,7 @@ pub(super) const TABLE: &[Endpoint] = &[
         description: "Reopen the store buckets of a fleet that may have lost writes",
         answers: &[CHANGE_STARTED],
         problems: &[LAYOUT_CHANGE_ERRORS],
-        serve: Some(|call| Box::pin(async { accepted(&call.api.node.accept_loss().await?) })),
+        serve: Some(|call| Box::pin(async { accepted(&call.api.node.services().layouts.accept_loss().await?) })),
         ..POST
     },
     Endpoint {
@@ -528,15 +528,12 @@ fn metrics(call: &Call<'_>) -> Reply {
 
 fn ready(call: &Call<'_>) -> Result<Reply, Problem> {
     let is_strict = call.query.flag("strict")?;
-    let readiness = if is_strict { call.api.node.strictly_ready() } else { call.api.node.ready() };
-    match readiness {
-        Ok(()) => {
-            let lines =
-                call.api.node.readiness_gaps().into_iter().fold("ok\n".to_owned(), |text, gap| text + &gap + "\n");
-            Ok(typed_response(lines.into(), TEXT.media_type))
-        }
-        Err(reason) => Err(Error::not_serving(reason).into()),
-    }
+    let readiness = &call.api.node.services().readiness;
+    let checked = if is_strict { readiness.check_strictly() } else { readiness.check() };
+    checked.map_err(Error::not_serving)?;
+
+    let lines = readiness.gaps().into_iter().fold("ok\n".to_owned(), |text, gap| text + &gap + "\n");
+    Ok(typed_response(lines.into(), TEXT.media_type))
 }
 
 fn with_degraded<T>(call: &Call<'_>, view: T) -> WithDegraded<T> {
@@ -544,13 +541,13 @@ fn with_degraded<T>(call: &Call<'_>, view: T) -> WithDegraded<T> {
     WithDegraded {
         view,
         degraded: node.degraded_members(),
-        admin_addresses: node.admin_addresses(),
+        admin_addresses: node.services().state.inspector.admin_addresses(),
         archives: Vec::new(),
     }
 }
 
 fn status(call: &Call<'_>) -> Result<Reply, Problem> {
-    let archives = call.api.backups.as_ref().map(|backups| backups.archives()).unwrap_or_default();
+    let archives = call.api.node.services().state.archives.views();
     json(&WithDegraded { archives, ..with_degraded(call, call.api.node.status()) })
 }
 
@@ -560,7 +557,7 @@ fn operation(call: &Call<'_>) -> Result<Reply, Problem> {
     json(&match id {
         id if id.starts_with(REPAIR_ID) => node.repair_operation(id)?,
         id if id.starts_with(SNAPSHOT_ID) => node.snapshot_operation(id)?,
-        id => LayoutAdmin::operation(&**node, id)?,
+        id => node.operation(id)?,
     })
 }
 

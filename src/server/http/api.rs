@@ -11,10 +11,8 @@ use tokio::sync::Semaphore;
 use super::problem::Problem;
 use super::{browsers, discovery, explain, headers};
 use crate::kv::Kv;
-use crate::kv::admin::NodeView;
-use crate::kv::admin::backups::BackupAdmin;
 use crate::kv::batch::{BatchSlots, MAX_BATCH_OPS};
-use crate::kv::usage::UsageReports;
+use crate::node::Node;
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
 use crate::platform::request::{CallerTrace, RequestContext};
@@ -61,10 +59,9 @@ impl RequestStart {
 
 /// State shared by all request handlers.
 pub struct Api {
+    /// The node, unless a test has replaced it with [`Api::with_kv`].
     pub(super) kv: Arc<dyn Kv>,
-    pub(super) node: Arc<dyn NodeView>,
-    pub(super) backups: Option<Arc<dyn BackupAdmin>>,
-    pub(super) usage: Option<Arc<dyn UsageReports>>,
+    pub(super) node: Node,
     pub(super) metrics: Arc<Metrics>,
     pub(super) env: Env,
     pub(super) limits: Setting<RequestLimits>,
@@ -89,34 +86,24 @@ impl std::fmt::Debug for Api {
 impl Api {
     /// Creates the handler state. `limits` can be updated while serving.
     #[must_use]
-    pub fn new(
-        kv: Arc<dyn Kv>,
-        node: Arc<dyn NodeView>,
-        metrics: Arc<Metrics>,
-        env: Env,
-        limits: impl Into<Setting<RequestLimits>>,
-    ) -> Self {
+    pub fn new(node: &Node, limits: impl Into<Setting<RequestLimits>>) -> Self {
+        let env = node.services().state.env.clone();
+        let metrics = node.metrics();
         let boot = env.entropy.u64() >> 16;
-        let limits = limits.into();
-        let security = node.security();
-        let access =
-            AccessControl::new(Arc::clone(&node), Arc::clone(&security), Arc::clone(&metrics), Arc::clone(&env.clock));
         Self {
             batch_slots: BatchSlots::new(2 * MAX_BATCH_OPS),
             responses: ResponseBudget::new(DEFAULT_LIMIT, env.clone(), Arc::clone(&metrics)),
-            kv,
-            node,
-            backups: None,
-            usage: None,
+            kv: Arc::new(node.clone()),
+            node: node.clone(),
             metrics,
             env,
-            limits,
+            limits: limits.into(),
             boot,
             requests: AtomicU64::new(0),
             bodies: Arc::default(),
             streams: Arc::new(Semaphore::new(super::changes::MAX_STREAMS)),
-            security,
-            access,
+            security: node.security(),
+            access: AccessControl::new(node),
         }
     }
 
@@ -125,23 +112,15 @@ impl Api {
         Self { responses, ..self }
     }
 
-    /// Serves the requests of `quorate backup`.
-    pub(crate) fn with_backups(self, backups: Arc<dyn BackupAdmin>) -> Self {
-        Self { backups: Some(backups), ..self }
-    }
-
-    /// Serves bucket statistics and `/v1/hot`.
-    pub(crate) fn with_usage(self, usage: Arc<dyn UsageReports>) -> Self {
-        Self { usage: Some(usage), ..self }
+    /// Serves objects from `kv`, so that a test can script failures and count calls.
+    #[must_use]
+    pub fn with_kv(self, kv: Arc<dyn Kv>) -> Self {
+        Self { kv, ..self }
     }
 
     /// Waits until the node knows the bucket's settings. Call it before [`Self::limits_of`].
     pub(super) async fn wait_for_settings(&self, bucket: &Bucket) -> Result<(), crate::kv::Error> {
-        match self
-            .node
-            .bucket_admin()
-            .and_then(|admin| admin.wait_for_settings(bucket, RequestLimits::default().timeout))
-        {
+        match self.node.wait_for_settings(bucket, RequestLimits::default().timeout) {
             Some(wait) => wait.await,
             None => Ok(()),
         }
@@ -149,7 +128,7 @@ impl Api {
 
     /// Returns the limits and defaults with the bucket's overrides applied.
     pub(super) fn limits_of(&self, bucket: &Bucket) -> RequestLimits {
-        self.limits.get().for_bucket(&*self.node, bucket)
+        self.limits.get().for_bucket(&self.node, bucket)
     }
 
     /// Assigns a request ID and records the arrival time.

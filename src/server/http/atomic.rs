@@ -13,7 +13,7 @@ use crate::platform::security::tokens::Right;
 use crate::protocol::types::{Bucket, ObjectId};
 
 pub(super) fn is_linearizable(api: &Api, bucket: &Bucket) -> bool {
-    api.node.bucket_admin().is_some_and(|admin| admin.is_linearizable(bucket))
+    api.node.is_linearizable(bucket)
 }
 
 /// Reduces the conditional headers of a write to one condition. The node decides whether the bucket supports it.
@@ -23,7 +23,7 @@ pub(super) async fn condition(
     id: &ObjectId,
     headers: &HeaderMap,
 ) -> Result<Option<Condition>, Problem> {
-    let is_cache = || api.node.bucket_admin().is_some_and(|admin| admin.cache_view(&id.bucket).is_some());
+    let is_cache = || api.node.cache_view(&id.bucket).is_some();
     let is_atomic = || is_linearizable(api, &id.bucket) || is_cache();
     let [required, excluded] = [header::IF_MATCH, header::IF_NONE_MATCH].map(|name| EntityTags::of(headers, &name));
     let by_time = [header::IF_MODIFIED_SINCE, header::IF_UNMODIFIED_SINCE, header::IF_RANGE];

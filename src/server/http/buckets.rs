@@ -13,27 +13,25 @@ use super::body::refuse_options;
 use super::params;
 use super::problem::Problem;
 use super::route_table::{Call, Reply, json};
-use crate::kv::admin::{BucketAdmin, BucketDetails, BucketSpec, BucketView, Precondition, PurgeOptions};
+use crate::kv::admin::{BucketSpec, BucketView, Precondition, PurgeOptions};
 use crate::kv::ensure::CONFIRM_TIMEOUT;
 use crate::kv::{Error, ListCursor, Outcome};
+use crate::node::Node;
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::Bucket;
 
 /// Default timeout of a bucket change. It allows time for an earlier change to finish first.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
-fn admin<'a>(call: &Call<'a>) -> Result<&'a dyn BucketAdmin, Problem> {
-    call.api.node.bucket_admin().ok_or_else(|| Problem::not_implemented("/v1/buckets"))
-}
-
 pub(super) async fn list(call: Call<'_>) -> Result<Reply, Problem> {
-    let admin = admin(&call)?;
+    let node = &call.api.node;
     let timeout = call.timeout(DEFAULT_TIMEOUT)?;
     let with_data = call.query.flag("all")?;
     let with_statistics = call.query.flag("statistics")?;
     let allow_gaps = call.query.flag("allow_gaps")?;
-    let usage = if with_statistics { call.api.usage.as_ref() } else { None };
-    let buckets = async { if with_data { admin.all_buckets(timeout).await } else { Ok(admin.buckets()?.into()) } };
+    let services = node.services();
+    let usage = with_statistics.then_some(&services.state.usage);
+    let buckets = async { if with_data { node.all_buckets(timeout).await } else { Ok(node.buckets()?.into()) } };
     let (all, usage) = join(buckets, OptionFuture::from(usage.map(|usage| usage.statistics(timeout)))).await;
     let mut all = all?;
     if !allow_gaps {
@@ -41,7 +39,7 @@ pub(super) async fn list(call: Call<'_>) -> Result<Reply, Problem> {
     }
 
     all.buckets.retain(|view| call.caller.can_see(&view.bucket));
-    let placement = |view: &BucketView| Some((view.bucket.clone(), admin.placement(&Bucket::new(&view.bucket).ok()?)?));
+    let placement = |view: &BucketView| Some((view.bucket.clone(), node.placement(&Bucket::new(&view.bucket).ok()?)?));
     all.placements = all.buckets.iter().filter_map(placement).collect();
     if let Some((mut statistics, uncounted)) = usage {
         let own = |view: &BucketView| (view.bucket.clone(), statistics.remove(&view.bucket).unwrap_or_default());
@@ -52,19 +50,19 @@ pub(super) async fn list(call: Call<'_>) -> Result<Reply, Problem> {
 }
 
 pub(super) async fn get(call: Call<'_>) -> Result<Reply, Problem> {
-    let admin = admin(&call)?;
+    let node = &call.api.node;
     let bucket = call.bucket()?;
     if call.query.flag("confirm")? {
-        admin.confirm_settings(call.timeout(CONFIRM_TIMEOUT)?).await?;
+        node.confirm_settings(call.timeout(CONFIRM_TIMEOUT)?).await?;
     }
 
     // Clients take their default levels from the response.
     call.api.wait_for_settings(&bucket).await?;
-    bucket_response(admin, StatusCode::OK, admin.bucket(&bucket)?)
+    bucket_response(node, StatusCode::OK, node.bucket(&bucket)?)
 }
 
 pub(super) async fn put(call: Call<'_>) -> Result<Reply, Problem> {
-    let admin = admin(&call)?;
+    let node = &call.api.node;
     let bucket = call.bucket()?;
     let timeout = call.timeout(DEFAULT_TIMEOUT)?;
     let guard = parse_precondition(&call.parts.headers)?;
@@ -76,30 +74,30 @@ pub(super) async fn put(call: Call<'_>) -> Result<Reply, Problem> {
         caller.require(Right::Read, &backing)?;
         caller.require(Right::Write, &backing)?;
     }
-    let (view, created) = admin.set_bucket(bucket, spec, guard, timeout).await?;
-    bucket_response(admin, if created { StatusCode::CREATED } else { StatusCode::OK }, view)
+    let (view, created) = node.set_bucket(bucket, spec, guard, timeout).await?;
+    bucket_response(node, if created { StatusCode::CREATED } else { StatusCode::OK }, view)
 }
 
 pub(super) async fn delete(call: Call<'_>) -> Result<Reply, Problem> {
     refuse_options(call.api, &call.parts.headers, std::mem::take(call.body)).await?;
-    let admin = admin(&call)?;
+    let node = &call.api.node;
     let bucket = call.bucket()?;
     let timeout = call.timeout(DEFAULT_TIMEOUT)?;
     let guard = parse_precondition(&call.parts.headers)?;
     let has_etag = guard.matches.as_deref().is_some_and(|tag| tag != "*");
-    let deleted = admin.purge_bucket_with(bucket, purge_options(&call)?.delete_settings(true), guard, timeout).await;
-    bucket_response(admin, StatusCode::OK, deleted.map_err(|error| delete_problem(error, has_etag))?)
+    let deleted = node.purge_bucket_with(bucket, purge_options(&call)?.delete_settings(true), guard, timeout).await;
+    bucket_response(node, StatusCode::OK, deleted.map_err(|error| delete_problem(error, has_etag))?)
 }
 
 pub(super) async fn purge(call: Call<'_>) -> Result<Reply, Problem> {
     refuse_options(call.api, &call.parts.headers, std::mem::take(call.body)).await?;
-    let admin = admin(&call)?;
+    let node = &call.api.node;
     let bucket = call.bucket()?;
     let timeout = call.timeout(DEFAULT_TIMEOUT)?;
-    let before = admin.bucket(&bucket)?.generation;
+    let before = node.bucket(&bucket)?.generation;
     let guard = parse_precondition(&call.parts.headers)?;
-    let purged = admin.purge_bucket_with(bucket, purge_options(&call)?, guard, timeout).await;
-    bucket_response(admin, StatusCode::OK, purged.map_err(|error| purge_problem(error, before))?)
+    let purged = node.purge_bucket_with(bucket, purge_options(&call)?, guard, timeout).await;
+    bucket_response(node, StatusCode::OK, purged.map_err(|error| purge_problem(error, before))?)
 }
 
 fn purge_options(call: &Call<'_>) -> Result<PurgeOptions, Problem> {
@@ -108,13 +106,13 @@ fn purge_options(call: &Call<'_>) -> Result<PurgeOptions, Problem> {
 
 pub(super) async fn list_stranded(call: Call<'_>) -> Result<Reply, Problem> {
     let cursor = call.query.get("cursor").map(|cursor| ListCursor(cursor.to_owned()));
-    let page = admin(&call)?.stranded_keys(call.bucket()?, cursor, call.timeout(DEFAULT_TIMEOUT)?);
+    let page = call.api.node.stranded_keys(call.bucket()?, cursor, call.timeout(DEFAULT_TIMEOUT)?);
     json(&page.await?)
 }
 
 pub(super) async fn discard_stranded(call: Call<'_>) -> Result<Reply, Problem> {
     refuse_options(call.api, &call.parts.headers, std::mem::take(call.body)).await?;
-    let discarded = admin(&call)?.discard_stranded_keys(call.bucket()?, call.timeout(DEFAULT_TIMEOUT)?);
+    let discarded = call.api.node.discard_stranded_keys(call.bucket()?, call.timeout(DEFAULT_TIMEOUT)?);
     discarded.await?;
     get(call).await
 }
@@ -141,8 +139,8 @@ fn purge_problem(mut error: Error, before: u64) -> Problem {
     Problem::from(error).without_retry()
 }
 
-fn bucket_response(admin: &dyn BucketAdmin, status: StatusCode, view: BucketView) -> Result<Reply, Problem> {
-    let details = BucketDetails::new(admin, view);
+fn bucket_response(node: &Node, status: StatusCode, view: BucketView) -> Result<Reply, Problem> {
+    let details = node.bucket_details(view);
     let mut response: Reply = json(&details)?;
     *response.status_mut() = status;
     if let Some(tag) = details.view.etag.as_ref().and_then(|tag| HeaderValue::try_from(format!("\"{tag}\"")).ok()) {

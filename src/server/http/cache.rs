@@ -29,7 +29,7 @@ pub(super) fn requires_cache(request: &HeaderMap) -> Result<bool, Problem> {
 
 /// Returns the limits of a read, with a default timeout that allows for a load from the bucket's source.
 pub(super) fn read_limits(api: &Api, bucket: &Bucket) -> RequestLimits {
-    api.limits.get().for_read(&*api.node, bucket)
+    api.limits.get().for_read(&api.node, bucket)
 }
 
 /// Returns whether a read asks for a lease if a cache lacks the key.

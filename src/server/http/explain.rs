@@ -84,7 +84,7 @@ impl Explanation {
         let mut trace = json!(report);
         let degraded = api.node.degraded_members();
         for (index, replica) in report.explain.replicas.iter().enumerate() {
-            if let Some(region) = api.node.region_of(&replica.node) {
+            if let Some(region) = api.node.services().state.inspector.region_of(&replica.node) {
                 trace["replicas"][index]["region"] = region.into();
             }
             if let Some(member) = degraded.iter().find(|member| member.name == replica.node) {

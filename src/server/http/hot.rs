@@ -40,8 +40,7 @@ async fn get(call: Call<'_>) -> Result<Reply, Problem> {
     let rows = rows.filter(|rows| (1..=MAX_ROWS).contains(rows));
     let rows = rows.ok_or_else(|| Problem::bad_parameter(format!("top must be a number from 1 to {MAX_ROWS}")))?;
     drop(call);
-    let usage = api.usage.as_ref().ok_or_else(|| Problem::not_implemented("/v1/hot"))?;
-    let mut view = usage.hot(only.as_ref(), timeout).await;
+    let mut view = api.node.services().state.usage.hot(only.as_ref(), timeout).await;
     hide(&mut view.by_requests, caller);
     hide(&mut view.by_bytes, caller);
     view.requests = view.by_requests.buckets.iter().map(|bucket| bucket.requests).sum();

@@ -119,7 +119,7 @@ async fn count(
 }
 
 fn group_by(api: &Api, bucket: &Bucket) -> Option<char> {
-    api.node.bucket_admin()?.group_by(bucket)
+    api.node.group_by(bucket)
 }
 
 /// Fetches a page and reserves the memory of its response.

@@ -1,5 +1,5 @@
-//! The HTTP server. It parses requests, calls a [`Kv`](crate::kv::Kv) and formats responses. It has no database logic,
-//! so HTTP and embedded use behave alike. It reaches the node only through traits and can be tested with mocks.
+//! The HTTP server. It parses requests, calls a [`Node`](crate::Node) and formats responses. It has no database logic,
+//! so HTTP and embedded use behave alike.
 //!
 //! [`client_router`] serves objects, batches, buckets and owners. [`admin_router`] serves health, metrics and cluster
 //! administration. `serve` runs either one, with limits on connections and on the size and duration of headers and

@@ -29,8 +29,8 @@ pub(super) async fn delete_keys(call: Call<'_>) -> Result<Reply, Problem> {
     if is_conditional(&call.parts.headers) {
         return Err(Error::bad_parameter("a range delete has no conditions; omit If-Match and If-None-Match").into());
     }
-    if let Some(admin) = api.node.bucket_admin().filter(|admin| admin.cache_view(&bucket).is_some()) {
-        let advice = admin
+    if api.node.cache_view(&bucket).is_some() {
+        let advice = api.node
             .backing_bucket(&bucket)
             .map_or_else(|| "purge it".to_owned(), |backing| format!("delete the range in {backing}"));
         let detail = format!("{bucket} is a cache bucket, which has no range deletes; {advice} instead");

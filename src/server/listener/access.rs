@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tracing::field::display;
 
 use super::admin_token::AdminToken;
-use crate::kv::admin::NodeView;
+use crate::node::Node;
 use crate::platform::env::Clock;
 use crate::platform::metrics::Metrics;
 use crate::platform::request::{Client, RequestContext};
@@ -49,19 +49,15 @@ pub(crate) enum Denial {
 /// The parts of a node that access checks need.
 pub(crate) struct AccessControl {
     security: Arc<Security>,
-    node: Arc<dyn NodeView>,
+    node: Node,
     metrics: Arc<Metrics>,
     clock: Arc<dyn Clock>,
 }
 
 impl AccessControl {
-    pub(crate) fn new(
-        node: Arc<dyn NodeView>,
-        security: Arc<Security>,
-        metrics: Arc<Metrics>,
-        clock: Arc<dyn Clock>,
-    ) -> Self {
-        Self { security, node, metrics, clock }
+    pub(crate) fn new(node: &Node) -> Self {
+        let clock = Arc::clone(&node.env().clock);
+        Self { security: node.security(), node: node.clone(), metrics: node.metrics(), clock }
     }
 
     /// Returns the caller of a request before authentication. It passes every check, so use it as it is only for a
@@ -163,7 +159,7 @@ impl<R: Request> Caller<'_, R> {
         if !token.allows(right, bucket.as_str()) {
             return Err(self.forbid(format!("{} right on bucket {bucket}", right.as_str())));
         }
-        match self.control.node.bucket_admin().and_then(|admin| admin.backing_bucket(bucket)) {
+        match self.control.node.backing_bucket(bucket) {
             Some(backing) if right != Right::Manage && !token.allows(right, backing.as_str()) => {
                 Err(self.forbid(format!("{} right on bucket {backing}, which backs {bucket}", right.as_str())))
             }
@@ -174,7 +170,7 @@ impl<R: Request> Caller<'_, R> {
     /// Returns whether [`Self::require`] would pass for reading or writing, without logging a denial.
     pub(crate) fn has(&self, right: Right, bucket: &Bucket) -> bool {
         let Principal::Token(token) = &self.principal else { return true };
-        let backing = self.control.node.bucket_admin().and_then(|admin| admin.backing_bucket(bucket));
+        let backing = self.control.node.backing_bucket(bucket);
         backing.iter().chain([bucket]).all(|bucket| token.allows(right, bucket.as_str()))
     }
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::kv::admin::{BucketRules, NodeView};
+use crate::kv::admin::{BucketRules, };
+use crate::node::Node;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::Bucket;
 
@@ -34,19 +35,18 @@ impl RequestLimits {
     pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(30);
 
     /// Returns the limits and defaults with a bucket's overrides applied.
-    pub(crate) fn for_bucket(self, node: &dyn NodeView, bucket: &Bucket) -> Self {
-        let Some(admin) = node.bucket_admin() else { return self };
+    pub(crate) fn for_bucket(self, node: &Node, bucket: &Bucket) -> Self {
         let Self { r, w, sloppy, max_value, .. } = self;
         let listener = BucketRules { r, w, sloppy, max_value: max_value as u64, ..BucketRules::BUILT_IN };
-        let BucketRules { r, w, sloppy, max_value, .. } = listener.with(&admin.bucket_values(bucket));
+        let BucketRules { r, w, sloppy, max_value, .. } = listener.with(&node.bucket_values(bucket));
         Self { r, w, sloppy, max_value: usize::try_from(max_value).unwrap_or(usize::MAX), ..self }
     }
 
     /// Like [`Self::for_bucket`], for a read of one key. In a cache with a source, `r` is the level of a load, which
     /// takes time too.
-    pub(crate) fn for_read(self, node: &dyn NodeView, bucket: &Bucket) -> Self {
+    pub(crate) fn for_read(self, node: &Node, bucket: &Bucket) -> Self {
         let limits = self.for_bucket(node, bucket);
-        match node.bucket_admin().and_then(|admin| admin.load_timeout(bucket)) {
+        match node.load_timeout(bucket) {
             None | Some(Duration::ZERO) => limits,
             Some(load_timeout) => Self { r: Level::One, timeout: self.timeout + load_timeout, ..limits },
         }

@@ -14,7 +14,7 @@ use super::watched::WatchedKeys;
 use crate::datatypes::atomic::Rejection;
 use crate::datatypes::redis::{Listings, Program, Reply, exceeded_limit, may_be_cancelled, split_replies};
 use crate::datatypes::transactions::{BoundProgram, Findings, View};
-use crate::kv::atomic::{Body, Output};
+use crate::kv::atomic::{AtomicKv, Body, Output};
 use crate::kv::{Error, ErrorCode, ErrorReason};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Key, ObjectId, Wall};

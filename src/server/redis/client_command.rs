@@ -9,7 +9,7 @@ use super::failure::Failure;
 use super::server::Server;
 use super::session::{Session, keyword};
 use crate::datatypes::redis::{CommandError, Reply, parse_integer};
-use crate::kv::clients::ListedClient;
+use crate::features::clients::ListedClient;
 use crate::protocol::types::Mono;
 
 const MAX_NAME_BYTES: usize = 1024;
@@ -177,7 +177,7 @@ impl Session<'_> {
     }
 
     async fn list(&self, filter: &Filter) -> Result<Reply, Failure> {
-        let elsewhere = self.server.directory.list_others().await;
+        let elsewhere = Box::pin(self.server.directory.list_others()).await;
         let caller = self.caller("client", self.bucket())?;
         let here =
             filter.select(self).into_iter().map(|client| (self.may_control(&client), listed(self.server, &client)));

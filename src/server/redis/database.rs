@@ -21,12 +21,12 @@ use crate::datatypes::redis::{
     to_redis_type,
 };
 use crate::datatypes::transactions::Backlogs;
-use crate::kv::admin::{BucketAdmin, Precondition};
-use crate::kv::atomic::{Backlog, Output};
+use crate::kv::admin::{Precondition};
+use crate::kv::atomic::{AtomicKv, Backlog, Output};
 use crate::kv::context_read::ContextRead;
 use crate::kv::defaults::parse_spec;
-use crate::kv::keyspace::KeyspaceKind;
-use crate::kv::{Error, ErrorCode, ReadAnswer, ReadOptions, Value, WriteOptions, WriteRequest};
+use crate::kv::keyspace::{Keyspace, KeyspaceKind};
+use crate::kv::{Kv, Error, ErrorCode, ReadAnswer, ReadOptions, Value, WriteOptions, WriteRequest};
 use crate::platform::env::BoxFuture;
 use crate::platform::env::compute::compute;
 use crate::protocol::causality::mergeable::LONG_AGO;
@@ -74,10 +74,6 @@ pub(super) struct Snapshot {
 }
 
 impl Server {
-    pub(super) fn bucket_admin(&self) -> Result<&dyn BucketAdmin, Failure> {
-        self.node.bucket_admin().ok_or(Failure::invalid("this node cannot change buckets"))
-    }
-
     pub(super) fn kind_of(&self, bucket: &Bucket) -> Result<KeyspaceKind, Failure> {
         self.node.kind(bucket).map_err(Failure::of_read)
     }
@@ -91,7 +87,7 @@ impl Server {
         }
         let spec = parse_spec(serde_json::json!({ "mode": "linearizable" })).map_err(Failure::of_read)?;
         let if_absent = Precondition { matches: None, absent: true };
-        match self.bucket_admin()?.set_bucket(bucket.clone(), spec, if_absent, self.bucket_timeout()).await {
+        match self.node.set_bucket(bucket.clone(), spec, if_absent, self.bucket_timeout()).await {
             Err(mut error) if error.code != ErrorCode::PreconditionFailed => {
                 error.detail = format!("cannot create bucket {bucket}: {error}");
                 Err(Failure::of_read(error))
@@ -126,7 +122,7 @@ impl<'a> Session<'a> {
     }
 
     fn wait_for_settings(&self) -> Option<BoxFuture<'_, Result<(), Error>>> {
-        self.server.node.bucket_admin()?.wait_for_settings(self.bucket(), self.server.timeout)
+        self.server.node.wait_for_settings(self.bucket(), self.server.timeout)
     }
 
     pub(super) fn existing_database(&self, number: usize) -> Result<Option<Database<'a>>, Failure> {
@@ -136,7 +132,7 @@ impl<'a> Session<'a> {
             KeyspaceKind::Unconfigured => Ok(None),
             KeyspaceKind::Siblings => Err(Failure::SiblingBucket(number, bucket.clone())),
             kind => {
-                let limits = server.limits.get().for_read(&*server.node, bucket);
+                let limits = server.limits.get().for_read(&server.node, bucket);
                 let watched = self.transaction.watched_in(number).cloned();
                 Ok(Some(Database {
                     server,
@@ -199,7 +195,7 @@ impl Database<'_> {
         if self.kind.is_cache() {
             return None;
         }
-        self.server.node.bucket_admin()?.bucket_values(self.bucket).ttl
+        self.server.node.bucket_values(self.bucket).ttl
     }
 
     pub(super) fn id(&self, key: &Bytes) -> Result<ObjectId, Failure> {

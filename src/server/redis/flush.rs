@@ -16,7 +16,7 @@ use super::session::{Session, keyword};
 use super::{outage, redelivery};
 use crate::datatypes::redis::Reply;
 use crate::kv::MAX_PAGE_KEYS;
-use crate::kv::keyspace::KeyRange;
+use crate::kv::keyspace::{Keyspace, KeyRange};
 use crate::platform::security::tokens::Right;
 
 /// Number of keys above which a purge is preferred.
@@ -119,7 +119,7 @@ impl Database<'_> {
     }
 
     async fn purge(&self) -> Result<(), Failure> {
-        let purged = self.server.bucket_admin()?.purge_bucket(self.bucket.clone(), self.server.bucket_timeout()).await;
+        let purged = self.server.node.purge_bucket(self.bucket.clone(), self.server.bucket_timeout()).await;
         purged.map(drop).map_err(Failure::of_write)
     }
 }

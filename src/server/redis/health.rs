@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::database::Levels;
 use super::server::Server;
-use crate::kv::keyspace::KeyspaceKind;
+use crate::kv::keyspace::{Keyspace, KeyspaceKind};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono};
@@ -52,7 +52,7 @@ impl HealthChecks {
 }
 
 fn assess(server: &Server, bucket: &Bucket, levels: Levels) -> Result<(), Unhealthy> {
-    let node = &*server.node;
+    let node = &server.node;
     node.ready().map_err(Unhealthy::NotReady)?;
     let can_serve = match node.kind(bucket).map_err(|error| Unhealthy::NotReady(error.detail))? {
         KeyspaceKind::Cache | KeyspaceKind::OriginCache | KeyspaceKind::BackedCache => true,

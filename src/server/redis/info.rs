@@ -124,11 +124,11 @@ impl Session<'_> {
         }
         let server = self.server;
         let kind = self.kind();
-        let view = server.bucket_admin()?.bucket(self.bucket()).map_err(Failure::of_read)?;
+        let view = server.node.bucket(self.bucket()).map_err(Failure::of_read)?;
         let fewest = view.regions.values().copied().filter(|n| *n > 0).min().unwrap_or(view.n);
         let replicas = usize::from(fewest).min(server.node.status().members.len());
         let level = if kind.is_atomic() { None } else { self.levels.write };
-        let copies = match level.unwrap_or(server.limits.get().for_bucket(&*server.node, self.bucket()).w) {
+        let copies = match level.unwrap_or(server.limits.get().for_bucket(&server.node, self.bucket()).w) {
             _ if kind.is_cache() => 1,
             _ if kind.is_atomic() => replicas / 2 + 1,
             Level::Quorum | Level::LocalQuorum | Level::EachQuorum => replicas / 2 + 1,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::server::Server;
-use crate::kv::keyspace::KeyCount;
+use crate::kv::keyspace::{Keyspace, KeyCount};
 use crate::protocol::types::Mono;
 
 /// Duration up to which a count is repeated for each request.
@@ -34,7 +34,7 @@ impl KeyCounter {
             |state: &mut State| began >= state.reusable_until && !std::mem::replace(&mut state.is_counting, true);
         if state.send_if_modified(is_due) {
             let state = Arc::clone(state);
-            let node = Arc::clone(&server.node);
+            let node = server.node.clone();
             let clock = Arc::clone(&env.clock);
             let bucket = server.buckets[database].clone();
             let timeout = server.bucket_timeout();

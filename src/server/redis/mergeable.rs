@@ -76,7 +76,7 @@ impl Database<'_> {
         let reads = if only_adds { self.context_read().may_miss_if(true) } else { self.context_read() };
         let sloppy = write.sloppy || write.w == Level::Any;
         let read = ReadOptions { sloppy, timeout: write.timeout, ..ReadOptions::default() };
-        let seen = reads.read(&*self.server.node, &id, read).await.map_err(Failure::of_read)?;
+        let seen = reads.read(&self.server.node, &id, read).await.map_err(Failure::of_read)?;
 
         let entry = newest_entry(&seen).and_then(|entry| to_redis_type(data_type, entry));
         let program = Program::single(call.args, self.protocol, 0);

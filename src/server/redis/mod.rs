@@ -27,7 +27,6 @@ mod mailbox;
 mod mergeable;
 mod metering;
 mod multi_key;
-mod options;
 mod outage;
 mod output;
 mod pipeline;
@@ -47,6 +46,5 @@ mod transaction;
 mod watched;
 mod write_ids;
 
-pub use options::RedisOptions;
 pub(crate) use port::Port;
-pub(crate) use server::{Server, Services};
+pub(crate) use server::Server;

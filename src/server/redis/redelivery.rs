@@ -17,8 +17,8 @@ use super::session::{Call, Session};
 use crate::datatypes::atomic::{Action, Operation};
 use crate::datatypes::redis::{Program, Protocol, Reply, split_replies};
 use crate::datatypes::transactions::{BoundProgram, Findings, View};
-use crate::kv::atomic::{Backlog, Body, Output};
-use crate::kv::keyspace::{KeyRange, KeyspaceKind};
+use crate::kv::atomic::{AtomicKv, Backlog, Body, Output};
+use crate::kv::keyspace::{Keyspace, KeyRange, KeyspaceKind};
 use crate::kv::{Error, MAX_PAGE_KEYS};
 use crate::platform::env::Env;
 use crate::protocol::types::{Bucket, Key, ObjectId, StoreId};
@@ -206,8 +206,8 @@ async fn sweep_database(server: &Server, bucket: &Bucket) -> Result<(), Error> {
         if !is_abandoned(server, &record) {
             continue;
         }
-        let max_value = server.limits.get().for_read(&**node, bucket).max_value as u64;
-        let default_ttl = node.bucket_admin().and_then(|admin| admin.bucket_values(bucket).ttl);
+        let max_value = server.limits.get().for_read(node, bucket).max_value as u64;
+        let default_ttl = node.bucket_values(bucket).ttl;
         let body = PutBack { record: &record, bucket, max_value, default_ttl, findings: Default::default() };
         let timeout = server.bucket_timeout();
         let is_full = node.run_transaction(bucket, &body, timeout, timeout).await?.is_err();

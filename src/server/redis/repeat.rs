@@ -12,10 +12,11 @@ use futures_util::TryFutureExt;
 use super::database::Database;
 use super::failure::Failure;
 use super::outage;
+use crate::kv::atomic::AtomicKv;
 use crate::datatypes::atomic::{Action, Applied, Operation, Rejection};
 use crate::datatypes::redis::{Program, Protocol};
 use crate::kv::keyspace::KeyspaceKind;
-use crate::kv::{Error, ErrorReason, Outcome, WriteAnswer, WriteRequest};
+use crate::kv::{Kv, Error, ErrorReason, Outcome, WriteAnswer, WriteRequest};
 use crate::protocol::types::ObjectId;
 use crate::protocol::types::retry::AttemptLookup;
 
@@ -86,7 +87,7 @@ impl Database<'_> {
 
     /// Sends a write that changes nothing in the background, so that the key drops the outputs of the earlier ones.
     fn remove_outputs(&self, key: ObjectId) {
-        let node = Arc::clone(&self.server.node);
+        let node = self.server.node.clone();
         let ids = Arc::clone(&self.server.write_ids);
         let timeout = self.limits.timeout;
         self.server.env.tasks.spawn(async move {

@@ -16,16 +16,12 @@ use super::scan::Cursors;
 use super::scripts::ScriptCache;
 use super::tracker::Tracker;
 use super::write_ids::WriteIds;
-use super::{RedisOptions, connection, redelivery};
+use super::{connection, redelivery};
 use crate::datatypes::redis::Reply;
-use crate::kv::admin::NodeView;
-use crate::kv::atomic::AtomicKv;
-use crate::kv::availability::Availability;
-use crate::kv::clients::ClientDirectory;
-use crate::kv::keyspace::Keyspace;
+use crate::features::clients::Directory;
 use crate::kv::notifications::{KeySignals, PubSub};
 use crate::kv::usage::Meter;
-use crate::kv::{Kv, WatchKv};
+use crate::node::{Node, RedisOptions};
 use crate::platform::env::Env;
 use crate::platform::metrics::Metrics;
 use crate::platform::request::{Metering, RequestContext};
@@ -40,26 +36,12 @@ use crate::server::listener::response_budget::ResponseBudget;
 
 const MIN_BUCKET_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The parts of a node that the Redis commands use.
-pub(crate) trait Backend: Kv + WatchKv + AtomicKv + Availability + Keyspace + NodeView {}
-
-impl<T: Kv + WatchKv + AtomicKv + Availability + Keyspace + NodeView> Backend for T {}
-
-/// A node, with the services that its connections use.
-pub(crate) struct Services {
-    pub(crate) node: Arc<dyn Backend>,
-    pub(crate) signals: Arc<dyn KeySignals>,
-    pub(crate) broker: Arc<dyn PubSub>,
-    pub(crate) directory: Arc<dyn ClientDirectory>,
-    pub(crate) meter: Arc<Meter>,
-}
-
 /// A node's Redis listener.
 pub(crate) struct Server {
-    pub(super) node: Arc<dyn Backend>,
+    pub(super) node: Node,
     pub(super) signals: Arc<dyn KeySignals>,
     pub(super) broker: Arc<dyn PubSub>,
-    pub(super) directory: Arc<dyn ClientDirectory>,
+    pub(super) directory: Directory,
     pub(super) meter: Arc<Meter>,
     pub(super) access: AccessControl,
     pub(super) security: Arc<Security>,
@@ -97,19 +79,17 @@ pub(crate) struct Server {
 impl Server {
     /// Creates the listener's state, and starts its background work. The node has validated `options`.
     pub(crate) fn start(
-        Services { node, signals, broker, directory, meter }: Services,
+        node: &Node,
         options: &RedisOptions,
         limits: Setting<RequestLimits>,
         bodies: Arc<BodyBudget>,
         responses: Arc<ResponseBudget>,
-        metrics: Arc<Metrics>,
-        env: Env,
     ) -> Arc<Self> {
-        let security = node.security();
-        let view = Arc::clone(&node);
+        let state = &node.services().state;
+        let env = state.env.clone();
         let buckets = options.buckets().expect("the node checks its options before it starts");
         let server = Arc::new(Self {
-            access: AccessControl::new(view, Arc::clone(&security), Arc::clone(&metrics), Arc::clone(&env.clock)),
+            access: AccessControl::new(node),
             refuse_cross_key: options.refuse_cross_key,
             split_transactions: options.split_transactions,
             unordered_pipelines: options.unordered_pipelines,
@@ -124,21 +104,21 @@ impl Server {
             creation: tokio::sync::Mutex::default(),
             clients: Clients::new(&env.entropy),
             lines: Lines::default(),
-            tracker: Tracker::new(&node, &env),
+            tracker: Tracker::new(node, &env),
             key_counts: buckets.iter().map(|_| KeyCounter::default()).collect(),
             channels: Bucket::new(CHANNELS).expect("the name is valid"),
             started: env.clock.now(),
             buckets,
-            node,
-            signals,
-            broker,
-            directory,
-            meter,
-            security,
+            node: node.clone(),
+            signals: Arc::clone(&state.watches) as _,
+            broker: Arc::clone(&state.broker) as _,
+            directory: Directory(state.peers.clone()),
+            meter: Arc::clone(&state.usage.meter),
+            security: node.security(),
             limits,
             bodies,
             responses,
-            metrics,
+            metrics: node.metrics(),
             env,
         });
         let weak = Arc::downgrade(&server);

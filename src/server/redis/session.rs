@@ -18,7 +18,7 @@ use super::server::Server;
 use super::tracking::Tracking;
 use super::transaction::Transaction;
 use crate::datatypes::redis::{Access, Command, CommandError, Protocol, Reply, Scope, ValueType, Wait, lookup};
-use crate::kv::keyspace::KeyspaceKind;
+use crate::kv::keyspace::{Keyspace, KeyspaceKind};
 use crate::kv::usage::Queue;
 use crate::platform::request;
 use crate::platform::security::tokens::Right;

@@ -10,9 +10,9 @@ use bytes::Bytes;
 
 use super::clients::Client;
 use super::mailbox::Push;
-use super::server::Backend;
 use crate::kv::notifications::Subscriber;
-use crate::kv::{Error, Invalidations};
+use crate::kv::{WatchKv, Error, Invalidations};
+use crate::node::Node;
 use crate::platform::env::Env;
 use crate::platform::security::tokens::{Right, Tokens};
 use crate::protocol::types::sync::Mutex;
@@ -95,14 +95,14 @@ impl Table {
 
 /// The table of each database that has tracking clients. Each has one task, which alone removes it.
 pub(super) struct Tracker {
-    node: Arc<dyn Backend>,
+    node: Node,
     env: Env,
     tables: Mutex<BTreeMap<usize, Table>>,
 }
 
 impl Tracker {
-    pub(super) fn new(node: &Arc<dyn Backend>, env: &Env) -> Arc<Self> {
-        Arc::new(Self { node: Arc::clone(node), env: env.clone(), tables: Mutex::default() })
+    pub(super) fn new(node: &Node, env: &Env) -> Arc<Self> {
+        Arc::new(Self { node: node.clone(), env: env.clone(), tables: Mutex::default() })
     }
 
     /// Adds or replaces a reader of a database. The changes after this has returned are reported.

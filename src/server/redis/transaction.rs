@@ -17,6 +17,7 @@ use super::pubsub::subscription_change;
 use super::scripts::StagedScripts;
 use super::session::{Call, Session};
 use super::watched::WatchedKeys;
+use crate::kv::keyspace::Keyspace;
 use crate::datatypes::redis::{Reply, Scope, is_cancelled};
 
 /// Maximum size of a connection's watched keys, and the size that each has in addition to its name.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::kv::admin::{BucketAdmin, Precondition};
+use quorate::kv::admin::{Precondition};
 use quorate::kv::cache::CacheOutcome::{Hit, Loaded, Stale};
 use quorate::options::{Lifetime, ReadOptions, WriteOptions};
 use quorate::{Kv, Level, NearCache, Session};

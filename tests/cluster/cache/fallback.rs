@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use quorate::errors::CacheProblemKind::{self, NotStored, ReadFailed, SettingsLost, SlowLoad, Undecodable};
-use quorate::kv::admin::{BucketAdmin, Precondition};
+use quorate::kv::admin::{Precondition};
 use quorate::kv::cache::{CacheKv, CacheOutcome, CacheRead, Lease, LeaseUpdate, OnMiss};
 use quorate::kv::{BucketDefaults, KeyPage, ListOptions, ReadAnswer, WriteAnswer};
 use quorate::options::{ReadOptions, WriteOptions};

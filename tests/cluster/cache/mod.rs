@@ -15,7 +15,7 @@ mod processes;
 
 use std::time::Duration;
 
-use quorate::kv::admin::{BucketAdmin, Precondition};
+use quorate::kv::admin::{Precondition};
 use quorate::kv::cache::CacheOutcome;
 use quorate::options::{ReadOptions, WriteOptions};
 use quorate::{Bucket, Error, Key, Kv, Level, Node, ObjectId, Value};

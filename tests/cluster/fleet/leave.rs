@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use quorate::dynamo::replica::Reserve;
-use quorate::kv::admin::NodeView;
 use quorate::{Error, Level, Node};
 use serde_json::json;
 

@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::kv::admin::NodeView;
 use quorate::options::NodeOptions;
 use quorate::platform::env::{BoxFuture, Env};
 use quorate::platform::transport::tcp::{Listener, Net, Stream, TcpConfig, TcpTransport, TokioNet};

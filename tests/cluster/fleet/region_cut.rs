@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use quorate::diagnostics::RegionCut;
-use quorate::kv::admin::NodeView;
 use quorate::{Level, Node};
 
 use super::members::{Fleet, REMOVE_AFTER, bucket, has_warning};

@@ -31,7 +31,7 @@ async fn handshake_commands_work_without_creating_a_bucket() {
     ];
     client.expect(&steps).await;
     assert!(client.try_call("PING").await.is_err());
-    assert_eq!(quorate::kv::admin::BucketAdmin::buckets(&nodes[0]).unwrap().buckets, []);
+    assert_eq!(nodes[0].buckets().unwrap().buckets, []);
     stop(nodes).await;
 }
 
@@ -76,7 +76,7 @@ async fn pipelined_writes_to_a_key_share_proposals_and_reads_need_none() {
     let _cpu = cpu::shared().await;
     let nodes = cluster(1, |_| {}).await;
     let proposals = || {
-        let text = quorate::kv::admin::NodeView::metrics_text(&nodes[0]);
+        let text = nodes[0].metrics_text();
         let count = text.lines().find_map(|line| line.strip_prefix("quorate_linearizable_proposals_total "));
         count.unwrap().parse::<u32>().unwrap()
     };

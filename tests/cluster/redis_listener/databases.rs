@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use quorate::kv::admin::BucketAdmin;
 use quorate::options::{ReadOptions, WriteOptions};
 use quorate::{Bucket, Key, Kv, ObjectId};
 use serde_json::json;
@@ -163,7 +162,7 @@ async fn only_large_flushes_change_the_layout_and_none_does_with_a_node_down() {
 
     nodes.pop().unwrap().shutdown().await.unwrap();
     let has_down_member =
-        async || quorate::kv::admin::NodeView::status(&first).members.iter().any(|member| member.state != "up");
+        async || first.status().members.iter().any(|member| member.state != "up");
     crate::support::wait::until("a member is down", has_down_member).await;
     for round in 0..40 {
         client.expect(&[("SELECT 0", "OK"), ("SETNX a 1", "1"), ("SELECT 1", "OK"), ("SETNX a 1", "1")]).await;

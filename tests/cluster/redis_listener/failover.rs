@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate::kv::admin::DrainAdmin;
 use tokio::task::JoinHandle;
 
 use super::{Connection, cluster, configure, connect};
@@ -135,7 +134,7 @@ async fn ping_fails_only_for_databases_that_need_the_lost_quorum() {
 
     stop(nodes.split_off(2)).await;
     let is_one_down =
-        || quorate::kv::admin::NodeView::status(&nodes[0]).members.iter().any(|node| node.state == "down");
+        || nodes[0].status().members.iter().any(|node| node.state == "down");
     wait_until("a node is down", async || is_one_down()).await;
     assert_eq!(client.call("PING").await, "PONG");
 

@@ -159,7 +159,7 @@ async fn other_clients_are_served_while_a_script_runs() {
 async fn lose_majority(nodes: &mut Vec<quorate::Node>) {
     crate::support::embedded::stop(nodes.split_off(1)).await;
     let down =
-        || quorate::kv::admin::NodeView::status(&nodes[0]).members.iter().filter(|node| node.state == "down").count();
+        || nodes[0].status().members.iter().filter(|node| node.state == "down").count();
     crate::support::wait::until("two members are down", async || down() == 2).await;
 }
 

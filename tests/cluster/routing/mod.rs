@@ -8,7 +8,6 @@ mod owners;
 
 use std::time::Duration;
 
-use quorate::kv::admin::NodeView;
 use quorate::node::Builder;
 use quorate::options::{ReadOptions, WriteOptions};
 use quorate::{Bucket, Client, Key, Kv, Node, ObjectId};

@@ -2,7 +2,6 @@
 
 use quorate::Level;
 use quorate::kv::admin::layouts::{CommitRequest, PlanRequest};
-use quorate::kv::admin::{BucketAdmin as _, LayoutAdmin as _, NodeView as _};
 use quorate::options::{WriteOptions, WriteRequest};
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use quorate::ErrorCode;
-use quorate::kv::admin::{BucketAdmin as _, Precondition};
+use quorate::kv::admin::{Precondition};
 use quorate::platform::transport::messages::{Read, RefusalCode, Reply, ReplyBody, Request, RequestBody, Target};
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;

@@ -1,7 +1,6 @@
 //! Keys that a creation has hidden on an unreachable member are kept and reported.
 
 use quorate::kv::admin::layouts::PlanRequest;
-use quorate::kv::admin::{BucketAdmin as _, LayoutAdmin as _, NodeView as _};
 use quorate::sim::faults::SimFault;
 use quorate::{ErrorCode, Level};
 use serde_json::json;

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use quorate::Level;
-use quorate::kv::admin::BucketAdmin as _;
 use quorate::options::WriteOptions;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::time::SimTime;

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::Level;
-use quorate::kv::admin::NodeView as _;
 use quorate::options::{ReadOptions, WriteOptions};
 use quorate::platform::env::unstable::CACHE_COPIES_AFTER_GAP;
 use quorate::platform::transport::messages::RequestBody;

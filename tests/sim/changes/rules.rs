@@ -3,8 +3,7 @@
 use futures_util::future::join_all;
 use quorate::Level;
 use quorate::kv::ChangeOptions;
-use quorate::kv::admin::BucketAdmin as _;
-use quorate::kv::admin::layouts::{CommitRequest, LayoutAdmin as _, PlanRequest, SkipRequest};
+use quorate::kv::admin::layouts::{CommitRequest, PlanRequest, SkipRequest};
 use quorate::node::NodeOptions;
 use quorate::options::WriteOptions;
 use quorate::platform::storage::Durability;

@@ -1,6 +1,5 @@
 //! Every node names the degraded node and its cause, and no other.
 
-use quorate::kv::admin::{BucketAdmin as _, NodeView as _};
 use quorate::sim::cluster::NodeWrappers;
 use quorate::{Bucket, ErrorCode};
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::changes::ChangeCursor;
-use quorate::kv::admin::NodeView as _;
 use quorate::listing::ListOptions;
 use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
 use quorate::{Bucket, ChangeOptions, Error, ErrorCode, Kv, Level};

@@ -11,7 +11,6 @@ mod withdrawal;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::kv::admin::NodeView as _;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::net::Link;
 use quorate::sim::time::SimTime;

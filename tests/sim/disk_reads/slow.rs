@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::kv::admin::BucketAdmin as _;
 use quorate::kv::{ChangeCursor, ChangeOptions, KeyPage, ListOptions};
 use quorate::options::WriteOptions;
 use quorate::sim::cluster::Setup;

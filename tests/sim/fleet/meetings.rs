@@ -1,6 +1,5 @@
 //! Two histories of one fleet, which wrong DNS answers create, become one again without hiding a loss.
 
-use quorate::kv::admin::{BucketAdmin as _, NodeView as _};
 use quorate::platform::env::unstable::{ADOPT_FOREIGN_REMOVAL, FORGET_LOSS, NO_MEET};
 use quorate::sim::net::CrashKind;
 use quorate::{Bucket, HandleError, Level};

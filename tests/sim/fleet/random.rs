@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 
-use quorate::kv::admin::NodeView as _;
 use quorate::platform::env::unstable::{NO_REJOIN, REMOVE_DESPITE_RISK, STOP_WITHOUT_LEAVING};
 use quorate::sim::net::CrashKind;
 

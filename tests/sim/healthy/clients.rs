@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::kv::Update;
-use quorate::kv::admin::NodeView as _;
 use quorate::listing::ListOptions;
 use quorate::options::{Lifetime, ReadOptions, WriteOptions, WriteRequest};
 use quorate::platform::env::Entropy;

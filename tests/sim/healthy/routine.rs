@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::Level;
-use quorate::kv::admin::layouts::{CommitRequest, LayoutAdmin as _, PlanRequest};
-use quorate::kv::admin::{DrainAdmin as _, NodeView as _};
+use quorate::kv::admin::layouts::{CommitRequest, PlanRequest};
 use quorate::platform::env::Entropy;
 use quorate::sim::cluster::Setup;
 use serde_json::{Value, json};

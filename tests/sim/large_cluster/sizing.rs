@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use prost::Message as _;
-use quorate::kv::admin::{WorkerAdmin as _, WorkerCommand};
+use quorate::kv::admin::{WorkerCommand};
 use quorate::node::NodeConfig;
 use quorate::platform::transport::frame::HEADER_LEN;
 use quorate::platform::transport::messages::{Request, RequestBody};

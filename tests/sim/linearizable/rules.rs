@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::Version;
 use quorate::dynamo::replica::Reserve;
-use quorate::kv::admin::{BucketAdmin as _, WorkerAdmin as _, WorkerCommand};
+use quorate::kv::admin::{WorkerCommand};
 use quorate::listing::ListOptions;
 use quorate::options::{Lifetime, ReadOptions, WriteOptions, WriteRequest};
 use quorate::platform::transport::messages::RequestBody;

@@ -1,7 +1,6 @@
 //! Fewer than three empty seeds create a cluster only for an operator, and no seed that has met a member does.
 
 use quorate::kv::ErrorCode;
-use quorate::kv::admin::NodeView as _;
 use quorate::sim::cluster::{Cluster, Setup};
 
 use super::{await_ready, has, init, put, serves, set_seeds, start_old_cluster, wipe};

@@ -5,7 +5,6 @@ mod replaced;
 mod told;
 
 use quorate::dynamo::cluster::JoinState;
-use quorate::kv::admin::NodeView as _;
 use quorate::kv::{Error, ReadOptions, WriteOptions};
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::net::CrashKind;

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use quorate::dynamo::cluster::JoinState;
-use quorate::kv::admin::NodeView as _;
 use quorate::kv::{ErrorCode, Outcome};
 use quorate::sim::cluster::Cluster;
 use quorate::sim::net::CrashKind;
@@ -51,7 +50,7 @@ async fn stranded_keys(cluster: &Cluster, machine: usize) -> BTreeSet<String> {
     let mut keys = BTreeSet::new();
     let mut cursor = None;
     loop {
-        let page = node.bucket_admin().unwrap().stranded_keys(id("k").bucket, cursor, 5 * SECOND).await.unwrap();
+        let page = node.stranded_keys(id("k").bucket, cursor, 5 * SECOND).await.unwrap();
         for key in page.keys {
             let view = key.view().unwrap();
             assert_eq!(view.values.unwrap()[0].value.as_ref().unwrap().bytes, "v");

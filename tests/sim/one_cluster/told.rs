@@ -1,6 +1,5 @@
 //! A node that knows that its cluster exists creates no other, however late the members answer.
 
-use quorate::kv::admin::NodeView as _;
 use quorate::sim::cluster::Cluster;
 use quorate::sim::net::Link;
 

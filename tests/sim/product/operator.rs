@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::kv::admin::{BucketAdmin as _, Precondition, PurgeOptions};
+use quorate::kv::admin::{Precondition, PurgeOptions};
 use quorate::sim::faults::SimFaultKind;
 use quorate::{Error, ErrorCode};
 use serde_json::{Value, json};

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use quorate::indexes::{IndexKv as _, IndexQuery, IndexSpec};
-use quorate::kv::admin::{WorkerAdmin as _, WorkerCommand};
+use quorate::kv::admin::{WorkerCommand};
 use quorate::listing::{ListOptions, ListRange, RangeKey};
 use quorate::{Error, ErrorCode};
 use serde_json::{Value, json};

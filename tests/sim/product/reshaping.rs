@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use quorate::kv::admin::layouts::{CommitRequest, LabelsRequest, LayoutAdmin as _, PlanRequest};
+use quorate::kv::admin::layouts::{CommitRequest, LabelsRequest, PlanRequest};
 use quorate::protocol::ring::Layout;
 use quorate::sim::net::CrashKind;
 

@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use quorate::kv::admin::{BucketAdmin as _, NodeView as _};
 use quorate::options::WriteOptions;
 use quorate::sim::layouts::settled;
 use quorate::{Bucket, Error, Level};

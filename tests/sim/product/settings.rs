@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::kv::admin::{BucketAdmin as _, Precondition, PurgeOptions};
+use quorate::kv::admin::{Precondition, PurgeOptions};
 use quorate::options::WriteOptions;
 use quorate::sim::faults::SimFault;
 use quorate::sim::time::START;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::cli::unstable::{MemoryArchive, UndoOptions};
-use quorate::kv::admin::{BucketAdmin as _, Precondition, PurgeOptions};
+use quorate::kv::admin::{Precondition, PurgeOptions};
 use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
 use quorate::platform::env::{Entropy, Env};
 use quorate::platform::storage::memory::MemoryStorage;

@@ -9,8 +9,6 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quorate::kv::WriteOptions;
-use quorate::kv::admin::NodeView as _;
-use quorate::kv::admin::layouts::LayoutAdmin as _;
 use quorate::node::Config;
 use quorate::platform::env::Entropy;
 use quorate::platform::transport::messages::RequestBody;

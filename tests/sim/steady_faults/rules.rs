@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::kv::admin::NodeView as _;
-use quorate::kv::admin::layouts::{AbortRequest, ForceRequest, LayoutAdmin as _, SkipRequest};
+use quorate::kv::admin::layouts::{AbortRequest, ForceRequest, SkipRequest};
 use quorate::platform::env::unstable::{DECIDE_ON_OWN_VIEW, GIVE_DESPITE_BROKEN_LINK, JOINERS_VOTE};
 use quorate::platform::transport::messages::RequestBody;
 use serde_json::json;

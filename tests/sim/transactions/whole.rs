@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::kv::admin::BucketAdmin as _;
 use quorate::platform::env::unstable;
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::{Bucket, Kv};

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::changes::{Invalidations, Until, WatchKv};
-use quorate::kv::admin::{BucketAdmin as _, NodeView as _};
 use quorate::listing::{KeyPage, ListOptions};
 use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
 use quorate::platform::env::{BoxFuture, Entropy, Env, bugs};

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use quorate::dynamo::cluster::JoinState;
 use quorate::dynamo::replica;
-use quorate::kv::admin::NodeView as _;
 use quorate::node::{ClusterConfig, Config, Node, NodeConfig};
 use quorate::platform::env::{Buggify, Entropy, Env};
 use quorate::platform::storage::Durability;

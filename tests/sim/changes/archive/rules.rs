@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::Level;
 use quorate::cli::unstable::{Archived, MemoryArchive, MemoryFollower};
-use quorate::kv::admin::BucketAdmin as _;
 use quorate::options::WriteOptions;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::protocol::types::Wall;
