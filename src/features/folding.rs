@@ -18,7 +18,7 @@ use prost::Message;
 use tracing::debug;
 
 use crate::dynamo::cluster::{LayoutSnapshot, NodeContext};
-use crate::dynamo::coordinator::{Coordinator, QuorumWrite};
+use crate::dynamo::coordinator::{Coordinator, QuorumRead, QuorumWrite};
 use crate::dynamo::peers::ExtensionError;
 use crate::dynamo::repair::{Priority, Worker, WorkerRegistry};
 use crate::dynamo::replica::{Inventory, ReplicaError, bucket_of, bucket_prefix, name_of};
@@ -217,11 +217,12 @@ impl Folder {
             return Err(FoldError::Unsettled);
         }
 
-        let read = ReadOptions { r: Level::All, repair: Some(RepairMode::Sync), ..ReadOptions::default() };
-        self.coordinator.get(id, &read, None).await?;
-        let found = self.coordinator.get(id, &read, None).await?;
+        let options = ReadOptions { r: Level::All, repair: Some(RepairMode::Sync), ..ReadOptions::default() };
+        let read = || QuorumRead::with_options(&options, env.time_limit(options.timeout));
+        self.coordinator.admit_read(id, &read(), None).await?;
+        let found = self.coordinator.admit_read(id, &read(), None).await?;
 
-        let write = QuorumWrite::new(command.to_payload(env.clock.wall()), Level::Quorum, RPC_TIMEOUT);
+        let write = QuorumWrite::new(command.to_payload(env.clock.wall()), Level::Quorum, env.time_limit(RPC_TIMEOUT));
         self.coordinator.admit_write(id, QuorumWrite { shown_under: Some(found.generation), ..write }).await?;
         Ok(())
     }

@@ -180,7 +180,8 @@ pub struct ReplicaReport {
 /// A cause that only this crate acts on. Applications never see it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum InternalCause {
-    /// The write was stored, and the creation of its bucket then hid it.
+    /// The write was stored, and the creation of its bucket then hid it. The new bucket lacks it, so it may be sent again. It
+    /// is never `not_applied`, because a read may have returned it and it may be stranded (I-HONEST).
     HiddenWrite,
     /// The key has recorded the rejection under the request's idempotency key, so it also rejects every other attempt.
     RecordedRejection,

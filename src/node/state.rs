@@ -38,7 +38,7 @@ use crate::protocol::causality::TokenKeys;
 use crate::protocol::ring::Layout;
 use crate::protocol::types::Setting;
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{StoreId, Wall};
+use crate::protocol::types::{StoreId, TimeLimit, Wall};
 
 pub(super) const MISSES_LAYOUT: &str = "its disk is slow or hung, and has not stored the newest layout";
 /// The reason that a node which cannot fetch the newest layout is not ready.
@@ -167,6 +167,15 @@ impl NodeState {
         if let Some(broken) = &self.fault_injection {
             broken.links.resumed().await;
         }
+    }
+
+    /// Like [`Self::wait_while_paused`], for a request that has begun. A paused process would not have read it yet, so
+    /// the pause does not count against its time.
+    pub(super) async fn extend_by_pause(&self, time: TimeLimit) -> TimeLimit {
+        let Some(faults) = &self.fault_injection else { return time };
+        let paused_at = self.env.clock.now();
+        faults.links.resumed().await;
+        TimeLimit::new(time.began + self.env.clock.now().since(paused_at), time.timeout())
     }
 
     /// Returns the injected disk fault, if any.

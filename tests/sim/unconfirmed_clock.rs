@@ -2,7 +2,8 @@
 
 use quorate::kv::admin::{ClockConfirmation, };
 use quorate::listing::ListOptions;
-use quorate::options::{Lifetime, WriteOptions, WriteRequest};
+use quorate::options::{Lifetime, ReadOptions, WriteOptions, WriteRequest};
+use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
 use quorate::transactions::TransactionRequest;
@@ -79,6 +80,29 @@ fn two_nodes_whose_clocks_differ_refuse_only_what_involves_an_expiry() {
             }
         });
     }
+}
+
+#[test]
+fn slow_read_waits_for_a_verdict_only_within_its_timeout() {
+    sim(1, |time| async move {
+        let world = World::of(time, Setup::new(1, 3)).await;
+        world.cluster.disable_rare_paths();
+        put(&world, 0, "plain", "expiring", HOUR).await.unwrap();
+        time.sleep(SECOND).await;
+
+        // The replicas take most of the timeout to reply, and no heartbeat brings a verdict on the new time.
+        for peer in 1..3 {
+            world.delay(0, peer, SECOND * 3 / 20);
+            world.delay(peer, 0, SECOND * 3 / 20);
+        }
+        world.lose(|_, _, body| matches!(body, RequestBody::Heartbeat(_)));
+        world.cluster.clock(0).jump(TWO_HOURS_MS);
+
+        let options = ReadOptions { timeout: SECOND * 2 / 5, ..ReadOptions::default() };
+        let deadline = time.now() + options.timeout.as_micros() as u64;
+        assert_refused(world.cluster.kv(0).unwrap().get(id("plain", "expiring"), options).await);
+        assert!(time.now() <= deadline, "the read ended {} µs late", time.now() - deadline);
+    });
 }
 
 fn confirm(world: &World, machine: usize, time: Option<&str>) -> Result<(), Error> {

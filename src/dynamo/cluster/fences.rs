@@ -19,7 +19,7 @@ use tracing::debug;
 use super::LayoutManager;
 use super::layout_manager::POLL_INTERVAL;
 use crate::dynamo::replica::ReplicaError;
-use crate::kv::{Error, ErrorCode, InternalCause, Outcome};
+use crate::kv::{Error, ErrorCode};
 use crate::platform::env::Bug;
 use crate::platform::storage::meta_keys;
 use crate::protocol::ring::Layout;
@@ -62,35 +62,6 @@ pub(crate) enum Fenced {
 impl From<Fenced> for Error {
     fn from(fenced: Fenced) -> Self {
         Self { retry_after: Some(POLL_INTERVAL), ..Self::refused(ErrorCode::NotServing, fenced.to_string()) }
-    }
-}
-
-/// A write that was stored just before the bucket's creation hid it. The new bucket lacks it, so it may be sent again. It
-/// is never `not_applied`, because a read may have returned it and it may be stranded (I-HONEST).
-pub(crate) struct HiddenWrite;
-
-impl HiddenWrite {
-    /// Returns the coordinator's error, whose cause survives forwarding.
-    pub(crate) fn error() -> Error {
-        let error = Error::new(ErrorCode::NotServing, Outcome::Unknown, Fenced::Created.to_string());
-        Error { internal_cause: Some(InternalCause::HiddenWrite), ..error }
-    }
-
-    pub(crate) fn is_cause_of(error: &Error) -> bool {
-        error.internal_cause == Some(InternalCause::HiddenWrite)
-    }
-
-    /// Returns the client's error, given that of the last attempt.
-    pub(crate) fn client_error(last: Error) -> Error {
-        match last.outcome {
-            _ if Self::is_cause_of(&last) => Error { outcome: Outcome::Unknown, ..Fenced::Created.into() },
-            Outcome::NotApplied => {
-                let detail =
-                    format!("the write was stored before the bucket was created, but not after: {}", last.detail);
-                Error { outcome: Outcome::Unknown, detail, ..last }
-            }
-            _ => last,
-        }
     }
 }
 
@@ -160,12 +131,10 @@ impl WriteFences<'_> {
         fences.values().any(|fence| fence.bucket == *bucket && Some(fence.layout) == newest)
     }
 
-    /// Waits until the bucket has no fence. The `deadline` is computed only if it has one.
-    pub(crate) async fn wait(self, bucket: &Bucket, deadline: impl Fn() -> Mono) -> Result<(), Fenced> {
-        let mut until = None;
+    /// Waits until the bucket has no fence.
+    pub(crate) async fn wait(self, bucket: &Bucket, deadline: Mono) -> Result<(), Fenced> {
         while self.is_fenced(bucket) {
-            let until = *until.get_or_insert_with(&deadline);
-            if !self.0.inner.env.deadline(until).pause(WAIT_INTERVAL).await {
+            if !self.0.inner.env.deadline(deadline).pause(WAIT_INTERVAL).await {
                 return Err(Fenced::Undecided);
             }
         }
@@ -173,12 +142,7 @@ impl WriteFences<'_> {
     }
 
     /// Waits until a request that was routed under the layout `routed` may be served, stored or acknowledged.
-    pub(crate) async fn pass(
-        self,
-        bucket: &Bucket,
-        routed: &Layout,
-        deadline: impl Fn() -> Mono,
-    ) -> Result<(), Fenced> {
+    pub(crate) async fn pass(self, bucket: &Bucket, routed: &Layout, deadline: Mono) -> Result<(), Fenced> {
         self.wait(bucket, deadline).await?;
         self.check_routing(bucket, routed)
     }

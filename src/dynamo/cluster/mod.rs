@@ -47,7 +47,7 @@ pub use checkpoints::resume_key;
 pub(crate) use consensus::EarlierTwin;
 pub use consensus::{ProposalOutcome, ProposeError};
 pub(crate) use context::NodeContext;
-pub(crate) use fences::{FENCE_TIMEOUT, Fenced, HiddenWrite, WriteFences};
+pub(crate) use fences::{FENCE_TIMEOUT, Fenced, WriteFences};
 pub(crate) use fleet::{Evacuation, Fleet, FleetMemory, StoresClosed};
 pub use fleet::{FleetOptions, OnDataLoss};
 pub(crate) use format_5::{prepare_layout, start_format_5};

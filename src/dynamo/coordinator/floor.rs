@@ -12,28 +12,20 @@
 //! Emptying a bucket starts a new generation, which satisfies all earlier floors. If a floor or context comes from a
 //! generation that this node does not know yet, the operation waits for that generation.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 
-use super::get::ReadContext;
 use super::hint_replies::HintReplies;
 use super::object_route::ObjectRoute;
-use super::operation::{CoordinatedRead, QuorumWrite, ReadRequirements, SessionFloor, covers_versions};
+use super::operation::{CoordinatedRead, QuorumRead, QuorumWrite, ReadRequirements, SessionFloor, covers_versions};
 use super::replies::quorum_error;
 use super::state::Coordinator;
 use crate::dynamo::replica::ReplicaError;
-use crate::kv::{Error, ErrorCode, Outcome, ReadOptions};
+use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::bugs;
 use crate::protocol::causality::{VersionVector, decode_head, encode_object};
 use crate::protocol::gc::Epoch;
-use crate::protocol::pacing::Backoff;
 use crate::protocol::quorum::{self, Level};
-use crate::protocol::types::{Mono, ObjectId, StoreId};
-
-/// Backoff between attempts to meet a session floor.
-const RETRY_BACKOFF: Backoff = Backoff { base: Duration::from_millis(20), cap: Duration::from_millis(250) };
-const MIN_RETRY_DELAY: Duration = Duration::from_millis(5);
+use crate::protocol::types::{ObjectId, StoreId};
 
 impl Coordinator {
     /// Converts a session floor for the read state machine. Returns `None` if it is from another bucket generation.
@@ -75,26 +67,12 @@ impl Coordinator {
         Err(Error::refused(ErrorCode::SessionUnmet, detail))
     }
 
-    /// Backs off after an unmet session floor and returns `true` to retry. Returns `false` for other errors, or if the
-    /// deadline is too close.
-    pub(super) async fn wait_for_floor_retry(&self, error: &Error, attempt: &mut u32, deadline: Mono) -> bool {
-        let env = &self.inner.env;
-        if error.code != ErrorCode::SessionUnmet {
-            return false;
-        }
-
-        let wait = env.backoff(RETRY_BACKOFF, *attempt).max(MIN_RETRY_DELAY);
-        let retries = env.deadline(deadline).pause(wait).await;
-        *attempt += u32::from(retries);
-        retries
-    }
-
     /// Reads from the owners. If all respond and the result does not cover the session floor, also searches hints.
     pub(super) async fn read_with_floor(
         &self,
         located: ObjectRoute,
         requirements: ReadRequirements,
-        read: ReadContext<'_>,
+        read: &QuorumRead,
     ) -> Result<CoordinatedRead, Error> {
         let floor = requirements
             .floor
@@ -119,14 +97,14 @@ impl Coordinator {
         &self,
         id: &ObjectId,
         floor: &SessionFloor,
-        read: ReadContext<'_>,
+        read: &QuorumRead,
     ) -> Result<CoordinatedRead, Error> {
-        let located = read.locate(id)?;
+        let located = self.locate(id)?.with_trace(read.trace);
         let holders = located.possible_hint_holders();
-        let hints = self.read_hints(&located, &holders, read.deadline).await;
+        let hints = self.read_hints(&located, &holders, read.time.deadline).await;
 
         // Read the owners last: a hint that was just handed off has reached its owner by now.
-        let again = self.plan_read(&located, read.options, Some(floor))?;
+        let again = self.plan_read(&located, read, Some(floor))?;
         let answered = hints.answered.clone();
         let found = Box::pin(self.read_from_owners(located, again, hints, read)).await?;
         self.accept_unless_hint_possible(&self.locate(id)?, &floor.seen, found, &answered)
@@ -242,15 +220,14 @@ impl Coordinator {
         write: &QuorumWrite,
     ) -> Result<CoordinatedRead, Error> {
         let sloppy = write.sloppy || write.fallback_for.is_some();
-        let options = ReadOptions { sloppy, ..self.read_before(write, Level::One) };
-        let read = ReadContext::begin(self, &options);
-        let located = read.locate(&located.id)?;
+        let read = &QuorumRead { sloppy, ..self.read_before(write, Level::One) };
+        let located = self.locate(&located.id)?.with_trace(read.trace);
 
         let found = if sloppy {
-            let requirements = self.plan_read(&located, &options, Some(floor))?;
+            let requirements = self.plan_read(&located, read, Some(floor))?;
             self.read_sloppy(located, requirements, read).await
         } else {
-            self.coordinate_read(located, Some(floor), read).await
+            self.read_as_owner(located, Some(floor), read).await
         };
         found.map_err(|error| {
             // Errors unrelated to the floor keep their code and message.

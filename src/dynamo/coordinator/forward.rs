@@ -14,13 +14,13 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use super::object_route::ObjectRoute;
-use super::operation::{CoordinatedRead, CoordinatedWrite, QuorumWrite, ReadRequirements};
+use super::operation::{CoordinatedRead, CoordinatedWrite, QuorumRead, QuorumWrite, ReadRequirements};
 use super::replies::{is_layout_mismatch, may_succeed_elsewhere, not_applied_error};
 use super::state::Coordinator;
 use super::withdrawal::is_withdrawn;
 use crate::dynamo::peers::{ExtensionError, Rank, Silence};
 use crate::dynamo::replica::ReplicaError;
-use crate::kv::{Counted, Error, ErrorCode, Outcome, ReadOptions, RepairMode};
+use crate::kv::{Counted, Error, ErrorCode, Outcome, RepairMode};
 use crate::platform::transport::CallError;
 use crate::platform::transport::messages::extended_write::ExtendedWrite;
 use crate::platform::transport::messages::{
@@ -33,7 +33,7 @@ use crate::protocol::gc::Epoch;
 use crate::protocol::membership::proximity::Distance;
 use crate::protocol::quorum::{Explain, Level};
 use crate::protocol::types::retry::{AttemptLookup, FirstAttempt};
-use crate::protocol::types::{Digest, Mono, StoreId, Wall};
+use crate::protocol::types::{Digest, StoreId, Wall};
 
 /// Longest wait for the layouts of an owner that has refused a forwarded request.
 const LAYOUT_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -95,22 +95,21 @@ impl Coordinator {
     pub(super) async fn forward_read(
         &self,
         located: &ObjectRoute,
-        options: &ReadOptions,
+        read: &QuorumRead,
         requirements: &ReadRequirements,
-        deadline: Mono,
     ) -> Result<CoordinatedRead, Error> {
-        let mut last = self.no_coordinator_error(located, options.r, "read");
-        let mut hosts = self.forwarding_targets(located, options.r, None).into_iter();
+        let mut last = self.no_coordinator_error(located, read.r, "read");
+        let mut hosts = self.forwarding_targets(located, read.r, None).into_iter();
         let mut requests = FuturesUnordered::new();
 
         loop {
-            let rest = self.time_left(deadline);
+            let rest = self.time_left(read.time.deadline);
             let host = if rest.is_zero() { None } else { hosts.next() };
-            requests.extend(host.map(|host| self.forward_read_to(host, located, options, requirements, rest)));
+            requests.extend(host.map(|host| self.forward_read_to(host, located, read, requirements, rest)));
 
             let silence = async {
                 match host {
-                    Some(host) if options.hedge => {
+                    Some(host) if read.hedge => {
                         _ = self.inner.env.timeout(rest / 2, Silence(&self.inner.peers).until_silent(host)).await
                     }
                     _ => self.inner.env.clock.sleep(rest / 2).await,
@@ -134,23 +133,23 @@ impl Coordinator {
         &self,
         host: StoreId,
         located: &ObjectRoute,
-        options: &ReadOptions,
+        read: &QuorumRead,
         requirements: &ReadRequirements,
         budget: Duration,
     ) -> Result<CoordinatedRead, Error> {
         self.inner.metrics.quorum.handovers.inc();
         let forwarded = ForwardedRead {
             target: located.target(),
-            level: options.r.to_string(),
-            repair: match options.repair {
+            level: read.r.to_string(),
+            repair: match read.repair {
                 None => "",
                 Some(RepairMode::Sync) => "sync",
                 Some(RepairMode::Async) => "async",
                 Some(RepairMode::Off) => "off",
             }
             .to_owned(),
-            hedge: options.hedge,
-            explain: options.explain,
+            hedge: read.hedge,
+            explain: read.explain,
             floor: requirements.floor.as_ref().map(|floor| encode_vector(&floor.seen)),
         };
         let body = RequestBody::HandedRead(forwarded);
@@ -365,6 +364,7 @@ fn decode_read_result(done: messages::ReadDone, generation: u64) -> Result<Coord
     Ok(CoordinatedRead {
         object: object.map(Into::into),
         digest,
+        divergent: false,
         epoch,
         generation,
         counted,

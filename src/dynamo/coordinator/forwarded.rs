@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::get::ReadContext;
 use super::object_route::ObjectRoute;
-use super::operation::{CoordinatedWrite, QuorumWrite, SessionFloor};
+use super::operation::{CoordinatedWrite, QuorumRead, QuorumWrite, SessionFloor};
 use super::state::Coordinator;
 use super::validation::{malformed_refusal, refusal_reply, replica_error_reply};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::peers::Caller;
 use crate::dynamo::replica::ReplicaError;
-use crate::kv::{Counted, Error, ErrorCode, ErrorReason, Outcome, ReadOptions, RepairMode};
+use crate::kv::{Counted, Error, ErrorCode, ErrorReason, Outcome, RepairMode};
 use crate::platform::env::Bug;
 use crate::platform::transport::messages::extended_write::ExtendedWrite;
 use crate::platform::transport::messages::protocol_2::SHORTER_WRITES;
@@ -26,7 +25,7 @@ use crate::protocol::causality::{
 };
 use crate::protocol::quorum::{Explain, Level};
 use crate::protocol::types::retry::{AttemptLookup, FirstAttempt};
-use crate::protocol::types::{StoreId, Trace, TraceId, Wall};
+use crate::protocol::types::{StoreId, TraceId, Wall};
 
 /// The parts of a forwarded write that only extension messages have.
 #[derive(Clone, Copy, Default)]
@@ -97,9 +96,7 @@ impl Coordinator {
         budget: Duration,
         trace: Option<TraceId>,
     ) -> Result<Reply, RefusalReply> {
-        let options = ReadOptions {
-            r: sender.parse_level(self, &read.level)?,
-            timeout: budget,
+        let options = QuorumRead {
             repair: match read.repair.as_str() {
                 "sync" => Some(RepairMode::Sync),
                 "async" => Some(RepairMode::Async),
@@ -108,13 +105,13 @@ impl Coordinator {
             },
             hedge: read.hedge,
             explain: read.explain,
-            trace: trace.map(Trace::from),
-            ..ReadOptions::default()
+            trace,
+            ..QuorumRead::new(sender.parse_level(self, &read.level)?, self.inner.env.time_limit(budget))
         };
         let floor = decode_floor(read.floor.as_deref(), read.target.generation)?;
         let located = self.locate_as_owner(read.target)?.with_trace(trace);
 
-        Ok(match self.coordinate_read(located, floor.as_ref(), ReadContext::begin(self, &options)).await {
+        Ok(match self.read_as_owner(located, floor.as_ref(), &options).await {
             Ok(_) if sender.has_lost_coordinator(self, options.r) => {
                 Reply::refused(RefusalCode::NotOwner, CHANGED_REGION)
             }
@@ -244,8 +241,7 @@ impl Coordinator {
             return_body: message.return_body,
             explain: message.explain,
             trace,
-            began: self.now(),
-            ..QuorumWrite::new(payload, w, budget)
+            ..QuorumWrite::new(payload, w, self.inner.env.time_limit(budget))
         })
     }
 
@@ -254,7 +250,7 @@ impl Coordinator {
         write.request?;
         let received = write.payload.written_at;
         let env = &self.inner.env;
-        let is_late = received + write.timeout < env.clock.wall() && !env.buggify.injects(Bug::IgnoreRetryAge);
+        let is_late = received + write.time.timeout() < env.clock.wall() && !env.buggify.injects(Bug::IgnoreRetryAge);
         is_late.then(|| FirstAttempt::of_age(Duration::ZERO, received, self.inner.replica.max_clock_drift()))
     }
 

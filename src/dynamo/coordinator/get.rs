@@ -1,4 +1,4 @@
-//! Coordinated reads: routes a read, and repeats it after a layout change, a restart or a GC seal.
+//! Coordinated reads: `admit_read` routes a read, and `read_from_owners` asks the replicas.
 //!
 //! An owner begins with a [`FirstRound`], which returns the result if the first R replicas agree. Otherwise a
 //! [`ReadAttempt`] continues with the same replies, calls and timer.
@@ -7,7 +7,6 @@ mod attempt;
 mod calls;
 mod first_round;
 mod hedge_memory;
-mod layout_retry;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,95 +15,68 @@ use futures_util::future::join_all;
 
 use self::attempt::ReadAttempt;
 use self::first_round::FirstRound;
-use self::layout_retry::LayoutRetry;
 use super::hint_replies::HintReplies;
 use super::object_route::ObjectRoute;
-use super::operation::{CoordinatedRead, ReadRequirements, SessionFloor};
-use super::restart_retry::RestartRetry;
+use super::operation::{CoordinatedRead, QuorumRead, ReadRequirements, SessionFloor};
+use super::retry::{Cause, Retries};
 use super::state::Coordinator;
-use crate::dynamo::cluster::{LayoutSnapshot, WriteFences};
-use crate::kv::{Error, ErrorCode, Outcome, ReadOptions, RepairMode};
+use crate::dynamo::cluster::WriteFences;
+use crate::kv::{Error, ErrorCode, Outcome, RepairMode};
 use crate::platform::transport::messages::RequestBody;
 use crate::platform::transport::messages::gc::GcRequest;
 use crate::protocol::gc::Epoch;
 use crate::protocol::quorum::Requirement;
-use crate::protocol::types::{Mono, ObjectId};
+use crate::protocol::types::{ObjectId, StoreId, TimeLimit};
 
 /// Initial delay before retrying a read that raced with a tombstone GC seal. Doubles on each retry.
 const GC_RETRY_DELAY: Duration = Duration::from_millis(2);
 /// Timeout for notifying the owners of a sealed GC epoch.
 const SEAL_NOTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The parts of a read that are the same in all its attempts.
-#[derive(Clone, Copy)]
-pub(super) struct ReadContext<'a> {
-    coordinator: &'a Coordinator,
-    pub(super) options: &'a ReadOptions,
-    began: Mono,
-    pub(super) deadline: Mono,
-}
-
-impl<'a> ReadContext<'a> {
-    pub(super) fn begin(coordinator: &'a Coordinator, options: &'a ReadOptions) -> Self {
-        let began = coordinator.now();
-        Self { coordinator, options, began, deadline: began + options.timeout }
-    }
-
-    pub(super) fn locate(self, id: &ObjectId) -> Result<ObjectRoute, Error> {
-        Ok(self.coordinator.locate(id)?.with_trace(self.options.trace.map(|trace| trace.id)))
-    }
-}
+const RETRY_CAUSES: &[Cause] =
+    &[Cause::LayoutChanged, Cause::FloorUnmet, Cause::JoinerStarting, Cause::ReplicaReturned, Cause::LayoutRefused];
 
 impl Coordinator {
-    /// Reads an object, locally or by forwarding to an owner. The result is at least as new as `floor`, which is the
-    /// decoded form of the floor token in `options`; the token itself is ignored.
-    pub async fn get(
+    /// Waits for a permit, and routes the read until it is answered or can no longer be retried. The result is at least
+    /// as new as `floor`.
+    pub(crate) async fn admit_read(
         &self,
         id: &ObjectId,
-        options: &ReadOptions,
+        read: &QuorumRead,
         floor: Option<&SessionFloor>,
     ) -> Result<CoordinatedRead, Error> {
         let _admitted = self.admit()?;
-        let read @ ReadContext { began, deadline, .. } = ReadContext::begin(self, options);
-        let permit = self.acquire_permit(&self.inner.reads, options.timeout / 4 * 3).await?;
+        let (now, deadline) = (self.now(), read.time.deadline);
+        let permit = self.acquire_permit(&self.inner.reads, deadline.since(now) / 4 * 3).await?;
 
-        let mut floor_attempts = 0;
-        let mut layout_retry = LayoutRetry::new(self);
-        let mut restart_retry = RestartRetry::new(began, deadline);
+        let mut retries = Retries::new(self, RETRY_CAUSES, now, deadline);
         loop {
             let fences = WriteFences(&self.inner.layout_manager);
             if fences.is_fenced(&id.bucket) {
-                Box::pin(fences.wait(&id.bucket, || deadline)).await?;
+                Box::pin(fences.wait(&id.bucket, deadline)).await?;
             }
 
-            let located = read.locate(id)?;
+            let located = self.locate(id)?.with_trace(read.trace);
             // Reject an invalid consistency level before forwarding: every node would reject it.
-            let requirements = self.plan_read(&located, options, floor)?;
+            let requirements = self.plan_read(&located, read, floor)?;
             let snapshot = Arc::clone(&located.snapshot);
 
             // All but the usual read are boxed, to keep the future small.
-            let found = match self.check_read(&located, &requirements, options, floor) {
+            let found = match self.check_read(&located, &requirements, read, floor) {
                 Err(error) => Err(error),
-                Ok(()) if options.sloppy => Box::pin(self.read_sloppy(located, requirements, read)).await,
+                Ok(()) if read.sloppy => Box::pin(self.read_sloppy(located, requirements, read)).await,
                 Ok(()) if !self.is_synced_owner(&located) || self.should_force_forward(&located) => {
-                    Box::pin(self.forward_read(&located, options, &requirements, deadline)).await
+                    Box::pin(self.forward_read(&located, read, &requirements)).await
                 }
                 Ok(()) if requirements.floor.is_some() => {
                     Box::pin(self.read_with_floor(located, requirements, read)).await
                 }
-                Ok(()) => {
-                    let hints = HintReplies::default();
-                    let found = self.compare_owners(located, requirements, hints, options, began, deadline).await;
-                    found.map(|(found, _)| found)
-                }
+                Ok(()) => self.read_from_owners(located, requirements, HintReplies::default(), read).await,
             };
 
-            let Err(error) = found else { return permit.finish(found) };
-            if Box::pin(self.wait_until_retryable(&error, &snapshot, &mut floor_attempts, deadline)).await {
-                continue;
-            }
-            if !restart_retry.is_due(self, &error) && !layout_retry.wait(self, &error, deadline).await {
-                return permit.finish(Err(error));
+            match found {
+                Err(error) if retries.wait(&error, &snapshot).await.is_some() => {}
+                found => return permit.finish(found),
             }
         }
     }
@@ -114,80 +86,87 @@ impl Coordinator {
         &self,
         located: &ObjectRoute,
         requirements: &ReadRequirements,
-        options: &ReadOptions,
+        read: &QuorumRead,
         floor: Option<&SessionFloor>,
     ) -> Result<(), Error> {
         self.check_generation_known(located, "floor", floor.map(|floor| floor.generation))?;
-        if options.sloppy { Ok(()) } else { self.check_read_available(located, requirements) }
+        if read.sloppy { Ok(()) } else { self.check_read_available(located, requirements) }
     }
 
-    /// Returns whether to retry a request that failed in the layouts of `snapshot`, after the wait that its cause needs.
-    pub(super) async fn wait_until_retryable(
-        &self,
-        error: &Error,
-        snapshot: &LayoutSnapshot,
-        floor_attempts: &mut u32,
-        deadline: Mono,
-    ) -> bool {
-        self.can_retry_in_new_layout(snapshot, deadline)
-            || self.wait_for_floor_retry(error, floor_attempts, deadline).await
-            || self.wait_for_join_retry(error, deadline).await
-    }
-
-    /// Reads as the coordinating owner.
-    pub(super) async fn coordinate_read(
+    /// Reads without forwarding, for an operation that has its permit: a write, or a read that another node has forwarded.
+    pub(super) async fn read_as_owner(
         &self,
         mut located: ObjectRoute,
         floor: Option<&SessionFloor>,
-        read: ReadContext<'_>,
+        read: &QuorumRead,
     ) -> Result<CoordinatedRead, Error> {
+        let TimeLimit { began, deadline } = read.time;
+        let mut retries = Retries::new(self, &[Cause::LayoutChanged], began, deadline);
         loop {
             let snapshot = Arc::clone(&located.snapshot);
             let id = located.id.clone();
-            let requirements = self.plan_read(&located, read.options, floor)?;
+            let requirements = self.plan_read(&located, read, floor)?;
+
             let fences = WriteFences(&self.inner.layout_manager);
-            let passed = fences.pass(&id.bucket, snapshot.newest(), || read.deadline).await.map_err(Error::from);
+            let passed = fences.pass(&id.bucket, snapshot.newest(), deadline).await.map_err(Error::from);
             let found = match passed.and_then(|()| self.check_read_available(&located, &requirements)) {
                 Ok(()) => Box::pin(self.read_with_floor(located, requirements, read)).await,
                 Err(short) => Err(short),
             };
 
             match found {
-                Err(_) if self.can_retry_in_new_layout(&snapshot, read.deadline) => located = read.locate(&id)?,
+                Err(error) if retries.wait(&error, &snapshot).await.is_some() => {}
                 found => return found,
             }
+            located = self.locate(&id)?.with_trace(read.trace);
         }
     }
 
-    /// Returns whether to retry a failed operation: the layouts have changed since it started, and time remains.
-    pub(crate) fn can_retry_in_new_layout(&self, snapshot: &LayoutSnapshot, deadline: Mono) -> bool {
-        let can_retry = self.layouts_changed(snapshot) && !self.time_left(deadline).is_zero();
-        if can_retry {
-            self.inner.metrics.layout.retries.inc();
+    /// Reads an object, and fails unless each of `stores` that owns it responds. This node coordinates, even if it is no owner.
+    pub(crate) async fn read_including(
+        &self,
+        id: &ObjectId,
+        stores: &[StoreId],
+        read: &QuorumRead,
+    ) -> Result<CoordinatedRead, Error> {
+        let _admitted = self.admit()?;
+        let TimeLimit { began, deadline } = read.time;
+        let permit = self.acquire_permit(&self.inner.reads, self.time_left(deadline) / 2).await?;
+
+        let mut retries = Retries::new(self, &[Cause::LayoutChanged], began, deadline);
+        loop {
+            let located = self.locate(id)?.with_trace(read.trace);
+            let snapshot = Arc::clone(&located.snapshot);
+            let requirements = ReadRequirements { required: stores.to_vec(), ..self.plan_read(&located, read, None)? };
+            self.check_read_available(&located, &requirements)?;
+
+            match self.read_from_owners(located, requirements, HintReplies::default(), read).await {
+                Err(error) if retries.wait(&error, &snapshot).await.is_some() => {}
+                found => return permit.finish(found),
+            }
         }
-        can_retry
     }
 
     pub(crate) fn plan_read(
         &self,
         located: &ObjectRoute,
-        options: &ReadOptions,
+        read: &QuorumRead,
         floor: Option<&SessionFloor>,
     ) -> Result<ReadRequirements, Error> {
-        let votes = self.read_requirement(located, options.r)?;
-        let repair = match options.repair {
+        let votes = self.read_requirement(located, read.r)?;
+        let repair = match read.repair {
             Some(RepairMode::Off) => RepairMode::Off,
-            Some(RepairMode::Sync) if options.sloppy => {
+            Some(RepairMode::Sync) if read.sloppy => {
                 let detail = "repair=sync cannot be combined with a sloppy read, which cannot guarantee that the owners \
                  store the result; use sloppy=off or repair=async";
                 return Err(Error::refused(ErrorCode::BadParameter, detail));
             }
-            _ if options.sloppy => RepairMode::Async,
+            _ if read.sloppy => RepairMode::Async,
             requested => requested.unwrap_or_else(|| default_repair(&votes)),
         };
 
         // Read repair is a write, so it counts in every live layout.
-        let hold = self.write_requirement(located, options.r)?;
+        let hold = self.write_requirement(located, read.r)?;
         let floor = self.read_floor(located, floor)?;
         Ok(ReadRequirements { votes, hold, repair, floor, required: Vec::new() })
     }
@@ -212,35 +191,19 @@ impl Coordinator {
 
     /// Reads from the owners and merges in the hints in `hints`, retrying if the read races with a tombstone GC seal.
     /// Data from hints is only merged: the owners are not guaranteed to store it.
-    pub(super) async fn read_from_owners(
+    pub(crate) async fn read_from_owners(
         &self,
         located: ObjectRoute,
         requirements: ReadRequirements,
         hints: HintReplies,
-        read: ReadContext<'_>,
+        read: &QuorumRead,
     ) -> Result<CoordinatedRead, Error> {
-        let ReadContext { options, began, deadline, .. } = read;
-        self.compare_owners(located, requirements, hints, options, began, deadline).await.map(|(found, _)| found)
-    }
-
-    /// Like [`Self::read_from_owners`], but also returns whether the replies differed.
-    pub(crate) async fn compare_owners(
-        &self,
-        located: ObjectRoute,
-        requirements: ReadRequirements,
-        hints: HintReplies,
-        options: &ReadOptions,
-        began: Mono,
-        deadline: Mono,
-    ) -> Result<(CoordinatedRead, bool), Error> {
-        let read = ReadContext { coordinator: self, options, began, deadline };
-
         let mut first_round = FirstRound::begin(self, &located, &requirements);
         if hints.answered.is_empty()
             && requirements.required.is_empty()
-            && let Some(found) = first_round.read_if_replicas_agree(read, &located, &requirements).await
+            && let Some(found) = first_round.read_if_replicas_agree(self, read, &located, &requirements).await
         {
-            return Ok((found, false));
+            return Ok(found);
         }
 
         // Boxed to keep the future small for reads whose replicas agree.
@@ -250,12 +213,12 @@ impl Coordinator {
     /// Continues a read with its state machine, and starts it again if it races with a GC seal.
     async fn merge_replies(
         &self,
-        read: ReadContext<'_>,
+        read: &QuorumRead,
         mut first_round: FirstRound,
         located: Arc<ObjectRoute>,
         mut requirements: ReadRequirements,
         mut hints: HintReplies,
-    ) -> Result<(CoordinatedRead, bool), Error> {
+    ) -> Result<CoordinatedRead, Error> {
         let mut beside = (!hints.answered.is_empty()).then(|| (requirements.clone(), hints.clone()));
         let floor = requirements.floor.clone();
         let required = requirements.required.clone();
@@ -263,7 +226,7 @@ impl Coordinator {
         let mut pause = GC_RETRY_DELAY;
 
         loop {
-            let sealed = match ReadAttempt::run(read, first_round, &located, requirements, hints).await? {
+            let sealed = match ReadAttempt::run(self, read, first_round, &located, requirements, hints).await? {
                 Ok(found) => return Ok(found),
                 Err(sealed) => sealed,
             };
@@ -272,10 +235,10 @@ impl Coordinator {
                 // A second mismatch suggests that an owner was rolled back to before the seal.
                 self.announce_sealed_epoch(&located, sealed);
             }
-            self.inner.env.clock.sleep(pause.min(self.time_left(read.deadline))).await;
+            self.inner.env.clock.sleep(pause.min(self.time_left(read.time.deadline))).await;
             pause *= 2;
 
-            if self.time_left(read.deadline).is_zero() {
+            if self.time_left(read.time.deadline).is_zero() {
                 let detail = "the read timed out because the replicas kept responding from different tombstone GC epochs; \
                  retry the request";
                 return Err(Error::new(ErrorCode::ReadTimeout, Outcome::Unknown, detail));
@@ -288,7 +251,7 @@ impl Coordinator {
                     ReadRequirements {
                         floor: floor.clone(),
                         required: required.clone(),
-                        ..self.plan_read(&located, read.options, None)?
+                        ..self.plan_read(&located, read, None)?
                     },
                     HintReplies::default(),
                 ),
@@ -325,7 +288,6 @@ fn default_repair(votes: &Requirement) -> RepairMode {
 mod tests {
     use super::*;
     use crate::protocol::quorum::{Level, OwnersIn, RegionOwners, requirement};
-    use crate::protocol::types::StoreId;
 
     fn store(number: u128) -> StoreId {
         StoreId::from_bits(number)

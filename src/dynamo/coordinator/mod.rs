@@ -12,13 +12,12 @@
 //! I-HONEST: a write rejected before it gets a version is `not_applied`. After that, a write that misses W is
 //! `unknown`, never "failed".
 //!
-//! Every operation has a deadline. There are limits on in-flight operations (`Limits::operations`, then 503
+//! Every operation has a deadline, within which `retry` repeats it. There are limits on in-flight operations (`Limits::operations`, then 503
 //! `overloaded`), concurrent list pages (`list`), running and queued client requests (`admission`), and writes waiting
 //! for late acks (`late_acks`).
 
 mod admission;
 mod alarm;
-pub(crate) mod clock_retry;
 mod floor;
 pub(crate) mod foreign;
 pub(crate) mod forward;
@@ -26,7 +25,6 @@ pub(crate) mod forwarded;
 mod get;
 pub(crate) mod hint_replies;
 mod injected_bugs;
-mod join_retry;
 pub(crate) mod late_acks;
 pub(super) mod list;
 mod missing_regions;
@@ -42,8 +40,7 @@ pub(crate) mod record_memory;
 mod relay;
 pub(super) mod relay_buffer;
 pub(crate) mod replies;
-pub(crate) mod required_owners;
-mod restart_retry;
+pub(crate) mod retry;
 mod route;
 mod sloppy;
 mod staleness;
@@ -53,6 +50,6 @@ pub(crate) mod withdrawal;
 pub(crate) mod write_memory;
 
 pub(crate) use list::{FoundKey, GroupPage, GroupRead, IndexRead, ListMode, ListPlan, PlannedGap};
-pub(crate) use operation::{CoordinatedRead, CoordinatedWrite, QuorumWrite, SessionFloor};
+pub(crate) use operation::{CoordinatedRead, CoordinatedWrite, QuorumRead, QuorumWrite, SessionFloor};
 pub use state::Coordinator;
 pub(crate) use state::{CoordinatorLimits, time_left};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::object_route::ObjectRoute;
 use crate::dynamo::replica::{KeyMemory, LoggedRequest};
-use crate::kv::{Counted, RepairMode};
+use crate::kv::{Counted, ReadOptions, RepairMode};
 use crate::protocol::causality::{
     Dot, ExpiryChange, Fingerprint, Object, Payload, RequestId, Supersedes, VersionVector,
 };
@@ -13,32 +13,58 @@ use crate::protocol::gc::Epoch;
 use crate::protocol::quorum::{self, Explain, Level, Requirement};
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::retry::{AttemptLookup, FirstAttempt};
-use crate::protocol::types::{Digest, Mono, StoreId, TraceId, Wall};
+use crate::protocol::types::{Digest, Mono, StoreId, TimeLimit, TraceId, Wall};
 
 /// The versions of an object that a client session has already seen.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SessionFloor {
+pub(crate) struct SessionFloor {
     /// The bucket's generation when the floor was issued.
-    pub generation: u64,
+    pub(crate) generation: u64,
     /// The version vector that the session has seen.
-    pub seen: VersionVector,
+    pub(crate) seen: VersionVector,
+}
+
+/// A validated read on its way to a quorum. [`ReadOptions`] describes the fields.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct QuorumRead {
+    pub(crate) r: Level,
+    pub(crate) repair: Option<RepairMode>,
+    pub(crate) hedge: bool,
+    pub(crate) sloppy: bool,
+    pub(crate) time: TimeLimit,
+    pub(crate) explain: bool,
+    pub(crate) trace: Option<TraceId>,
+}
+
+impl QuorumRead {
+    /// Creates a strict read with the default repair.
+    pub(crate) const fn new(r: Level, time: TimeLimit) -> Self {
+        Self { r, repair: None, hedge: true, sloppy: false, time, explain: false, trace: None }
+    }
+
+    pub(crate) fn with_options(options: &ReadOptions, time: TimeLimit) -> Self {
+        let ReadOptions { r, repair, hedge, sloppy, explain, trace, .. } = *options;
+        Self { r, repair, hedge, sloppy, time, explain, trace: trace.map(|trace| trace.id) }
+    }
 }
 
 /// The result of a coordinated read.
 #[derive(Clone, Debug)]
-pub struct CoordinatedRead {
+pub(crate) struct CoordinatedRead {
     /// The merged replica responses, or `None` if no replica had the object.
-    pub object: Option<Arc<Object>>,
+    pub(crate) object: Option<Arc<Object>>,
     /// The object's digest, if already computed.
-    pub digest: Option<Digest>,
+    pub(crate) digest: Option<Digest>,
+    /// Whether the replies differed. A node that has forwarded the read does not learn that.
+    pub(crate) divergent: bool,
     /// The lowest GC epoch among the responses.
-    pub epoch: Epoch,
+    pub(crate) epoch: Epoch,
     /// The bucket generation that was read.
-    pub generation: u64,
+    pub(crate) generation: u64,
     /// The numbers of responses required and received.
-    pub counted: Counted,
+    pub(crate) counted: Counted,
     /// The per-replica trace, if requested or if the read was slow.
-    pub explain: Option<Explain>,
+    pub(crate) explain: Option<Explain>,
 }
 
 /// The conditions that a read must meet before it returns.
@@ -89,14 +115,12 @@ pub(crate) struct QuorumWrite {
     pub(crate) max_siblings: u32,
     /// Maximum size of the resulting object in bytes.
     pub(crate) max_object: u64,
-    pub(crate) timeout: Duration,
+    pub(crate) time: TimeLimit,
 
     pub(crate) return_body: bool,
     pub(crate) explain: bool,
     pub(crate) trace: Option<TraceId>,
 
-    /// The start of the timeout. The coordinator sets it when it admits the write.
-    pub(crate) began: Mono,
     /// The owner for which this node acts as fallback, if any.
     pub(crate) fallback_for: Option<StoreId>,
     /// In a second round, the version of the first.
@@ -105,7 +129,7 @@ pub(crate) struct QuorumWrite {
 
 impl QuorumWrite {
     /// Creates a strict write without a context, an idempotency key or limits.
-    pub(crate) fn new(payload: Payload, w: Level, timeout: Duration) -> Self {
+    pub(crate) fn new(payload: Payload, w: Level, time: TimeLimit) -> Self {
         Self {
             payload,
             ttl: None,
@@ -121,18 +145,17 @@ impl QuorumWrite {
             sloppy: false,
             max_siblings: u32::MAX,
             max_object: u64::MAX,
-            timeout,
+            time,
             return_body: false,
             explain: false,
             trace: None,
-            began: Mono(0),
             fallback_for: None,
             replaces: None,
         }
     }
 
     pub(super) fn deadline(&self) -> Mono {
-        self.began + self.timeout
+        self.time.deadline
     }
 
     pub(super) const fn sets_expiry(&self) -> bool {

@@ -14,7 +14,7 @@ use futures_util::stream::FuturesUnordered;
 
 use super::object_route::ObjectRoute;
 use super::operation::QuorumWrite;
-use super::restart_retry::RestartRetry;
+use super::retry::{Cause, Retries};
 use super::state::Coordinator;
 use crate::dynamo::peers::{ExtensionError, Peers};
 use crate::dynamo::replica::{LoggedRequest, RequestLog, Sighting};
@@ -88,7 +88,7 @@ impl Coordinator {
         request: LoggedRequest,
         write: &QuorumWrite,
     ) -> Result<bool, Error> {
-        let has_kept_log = |uptime| uptime > self.now().since(write.began);
+        let has_kept_log = |uptime| uptime > self.now().since(write.time.began);
         self.ask_for_entry(located, request.success(), write.w, write.deadline(), has_kept_log).await?;
         Ok(RequestLog::of(&self.inner.replica).find(request.success()).is_some())
     }
@@ -136,10 +136,10 @@ impl Coordinator {
         deadline: Mono,
         counts: impl Fn(M::Reply) -> bool,
     ) -> Result<(), Error> {
-        let mut restart_retry = RestartRetry::new(self.now(), deadline);
+        let mut retries = Retries::new(self, &[Cause::ReplicaReturned], self.now(), deadline);
         loop {
             match self.call_owners_once(located, message, level, deadline, &counts).await {
-                Err(error) if restart_retry.is_due(self, &error) => {}
+                Err(error) if retries.wait(&error, &located.snapshot).await.is_some() => {}
                 called => return called,
             }
         }

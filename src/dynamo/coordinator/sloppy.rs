@@ -16,11 +16,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use super::get::ReadContext;
 use super::hint_replies::HintReplies;
 use super::object_route::ObjectRoute;
 use super::operation::{
-    CoordinatedRead, CoordinatedWrite, QuorumWrite, ReadRequirements, SessionFloor, covers_versions,
+    CoordinatedRead, CoordinatedWrite, QuorumRead, QuorumWrite, ReadRequirements, SessionFloor, covers_versions,
 };
 use super::replies::{can_retry_elsewhere, classify_call_error, may_succeed_elsewhere, reply_of_body, reply_of_read};
 use super::state::Coordinator;
@@ -243,9 +242,9 @@ impl Coordinator {
         &self,
         located: ObjectRoute,
         requirements: ReadRequirements,
-        read: ReadContext<'_>,
+        read: &QuorumRead,
     ) -> Result<CoordinatedRead, Error> {
-        let hints = self.read_fallback_hints(&located, read.deadline).await;
+        let hints = self.read_fallback_hints(&located, read.time.deadline).await;
 
         let up = self.inner.peers.up();
         let me = self.inner.me;

@@ -23,7 +23,7 @@ use crate::protocol::types::{Mono, StoreId};
 /// Interval at which a waiting write checks the disk.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause before a write that every owner has withdrawn is routed again.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The reason that a wait ended without a result.
 pub(crate) enum Interrupted {
@@ -127,12 +127,6 @@ impl Withdrawal<'_> {
 
 pub(crate) fn is_withdrawn(error: &Error) -> bool {
     error.reason() == Some(ErrorReason::DiskStalled)
-}
-
-/// Waits briefly and returns `true` if `error` is a withdrawal and time remains. When all disks stall at once, every
-/// owner withdraws until it has the others' reports.
-pub(crate) async fn wait_for_retry(coordinator: &Coordinator, error: &Error, deadline: Mono) -> bool {
-    is_withdrawn(error) && coordinator.inner.env.deadline(deadline).pause(RETRY_DELAY).await
 }
 
 /// Has a healthy owner coordinate a write that this owner would be slow to. Returns `None` if none could.

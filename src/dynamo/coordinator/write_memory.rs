@@ -3,12 +3,11 @@
 //! The node that receives a large update reserves memory for it, and then the owner reserves memory for the stored record.
 //! The limits are separate and always taken in that order, so two nodes never wait for each other.
 
-use std::time::Duration;
-
 use super::record_memory::{ByteLimit, RecordMemory, RecordPermit, SMALL_RECORD_BYTES};
 use super::state::{Coordinator, Inner};
 use crate::dynamo::replica::{LocalRead, Place};
 use crate::kv::Error;
+use crate::protocol::types::TimeLimit;
 
 /// A write holds its record as stored, as rebuilt, in a commit, and in messages or a response.
 const RECORD_COPIES: usize = 4;
@@ -41,16 +40,14 @@ impl<'a> WriteMemory<'a> {
         Self(coordinator)
     }
 
-    /// Reserves memory for an update of this size. Waits for at most three quarters of `timeout`, and subtracts the wait.
-    pub(crate) async fn reserve_update(self, bytes: usize, timeout: &mut Duration) -> Result<RecordPermit, Error> {
+    /// Reserves memory for an update of this size. Waits for at most three quarters of the time left.
+    pub(crate) async fn reserve_update(self, bytes: usize, time: TimeLimit) -> Result<RecordPermit, Error> {
         if bytes <= SMALL_RECORD_BYTES {
             return Ok(RecordPermit::default());
         }
 
         let Inner { env, write_limits, .. } = &*self.0.inner;
-        let deadline = env.deadline_in(*timeout);
-        let permit = env.timeout(*timeout / 4 * 3, write_limits.updates.take(UPDATE_COPIES * bytes)).await;
-        *timeout = deadline.left();
+        let permit = env.timeout(env.time_left(time) / 4 * 3, write_limits.updates.take(UPDATE_COPIES * bytes)).await;
         permit.map_err(|_| {
             let detail = "the node has reached its memory limit for large updates (node.limits.responses); retry later";
             self.0.overloaded_error(detail)

@@ -131,11 +131,11 @@ impl ClusterClock<'_> {
     }
 
     /// Returns the time at which to show `object` to a client. Fails if it has an expiry, and the time is unknown.
-    pub(crate) async fn time_to_read(self, object: Option<&Object>, timeout: Duration) -> Result<Wall, Error> {
+    pub(crate) async fn time_to_read(self, object: Option<&Object>, deadline: Mono) -> Result<Wall, Error> {
         if !object.is_some_and(Object::has_expiry) {
             return Ok(self.0.inner.env.clock.wall());
         }
-        self.settled(timeout).await.known().ok_or_else(Error::unconfirmed_clock)
+        self.settled(self.0.inner.env.deadline(deadline).left()).await.known().ok_or_else(Error::unconfirmed_clock)
     }
 
     /// Returns the distance by which the members' time has stepped forward within the last `age`.

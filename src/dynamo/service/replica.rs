@@ -169,7 +169,11 @@ impl DataService {
 
     async fn pass_fences(&self, snapshot: &LayoutSnapshot, bucket: &Bucket) -> Result<(), Fenced> {
         let inner = self.node();
-        let deadline = || inner.env.clock.now() + FENCE_TIMEOUT;
-        WriteFences(&inner.layout_manager).pass(bucket, snapshot.newest(), deadline).await
+        let fences = WriteFences(&inner.layout_manager);
+        // The usual write does not read the clock.
+        if fences.is_fenced(bucket) {
+            fences.wait(bucket, inner.env.clock.now() + FENCE_TIMEOUT).await?;
+        }
+        fences.check_routing(bucket, snapshot.newest())
     }
 }

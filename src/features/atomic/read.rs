@@ -6,16 +6,15 @@ use super::Proposer;
 use super::votes::{Candidate, VoteCollector};
 use super::{AtomicPlan, AtomicResult};
 use crate::datatypes::atomic::{Applied, Register};
-use crate::dynamo::coordinator::CoordinatedRead;
 use crate::dynamo::coordinator::hint_replies::HintReplies;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
-use crate::dynamo::coordinator::time_left;
+use crate::dynamo::coordinator::{CoordinatedRead, QuorumRead};
 use crate::dynamo::peers::Rank;
-use crate::kv::{ReadOptions, RepairMode};
+use crate::kv::RepairMode;
 use crate::platform::env::{Bug, bugs};
 use crate::protocol::causality::encode_object;
 use crate::protocol::quorum::Level;
-use crate::protocol::types::{Mono, ObjectId, Stamp, Trace};
+use crate::protocol::types::{Mono, ObjectId, Stamp, TimeLimit};
 
 impl Proposer {
     /// Returns the highest proposal among a majority, once it is known to be chosen. Otherwise the proposer has to serve
@@ -38,9 +37,9 @@ impl Proposer {
         let _counting = self.inner.layout_manager.in_flight().begin_quorum(located.place.partition);
         // Leave time for the proposer.
         let began = env.clock.now();
-        let deadline = began + time_left(deadline, began) / 4 * 3;
+        let time = TimeLimit::new(began, deadline.since(began) / 4 * 3);
         let gc_epoch = self.inner.replica.gc().epoch(located.place.partition);
-        let (found, divergent) = self.read_majority(&located, plan, began, deadline).await.ok_or(any_ballot)?;
+        let found = self.read_majority(&located, plan, time).await.ok_or(any_ballot)?;
         if is_peek && gc_epoch != self.inner.replica.gc().epoch(located.place.partition) {
             return Err(any_ballot);
         }
@@ -49,7 +48,7 @@ impl Proposer {
             let entry = if plan.operation.returns_entry(read.version) { read.entry } else { None };
             Applied { entry, gc_epoch: if is_peek { gc_epoch.0 } else { 0 }, ..read }
         };
-        let CoordinatedRead { object, epoch, mut counted, explain, .. } = found;
+        let CoordinatedRead { object, divergent, epoch, mut counted, explain, .. } = found;
         let Some((object, highest)) = object.as_deref().and_then(|object| Some((object, object.highest()?))) else {
             return Ok(AtomicResult::new(result_of(Register::default()), counted, explain));
         };
@@ -84,34 +83,27 @@ impl Proposer {
                 requests: Vec::new(),
             };
             let mut votes = VoteCollector::new(self, &Arc::new(located), requirement, candidate, None);
-            Box::pin(votes.collect(deadline)).await.map_err(|_| any_ballot)?;
+            Box::pin(votes.collect(time.deadline)).await.map_err(|_| any_ballot)?;
             counted = votes.counted();
         }
         Ok(AtomicResult::new(result_of(state), counted, explain))
     }
 
-    /// Performs a digest read without repair. Also returns whether the replies differed.
+    /// Performs a digest read without repair.
     async fn read_majority(
         &self,
         located: &ObjectRoute,
         plan: &AtomicPlan,
-        began: Mono,
-        deadline: Mono,
-    ) -> Option<(CoordinatedRead, bool)> {
-        let options = ReadOptions {
-            // The requested level may be no majority in an older layout.
-            r: if located.route.live.len() > 1 { Level::Quorum } else { plan.level },
-            timeout: time_left(deadline, began),
-            repair: Some(RepairMode::Off),
-            explain: plan.explain,
-            trace: plan.trace.map(Trace::from),
-            ..ReadOptions::default()
-        };
-        let requirements = self.coordinator().plan_read(located, &options, None).ok()?;
-        self.coordinator().check_read_available(located, &requirements).ok()?;
-        self.coordinator()
-            .compare_owners(located.clone(), requirements, HintReplies::default(), &options, began, deadline)
-            .await
-            .ok()
+        time: TimeLimit,
+    ) -> Option<CoordinatedRead> {
+        // The requested level may be no majority in an older layout.
+        let r = if located.route.live.len() > 1 { Level::Quorum } else { plan.level };
+        let AtomicPlan { explain, trace, .. } = *plan;
+        let read = QuorumRead { repair: Some(RepairMode::Off), explain, trace, ..QuorumRead::new(r, time) };
+
+        let coordinator = self.coordinator();
+        let requirements = coordinator.plan_read(located, &read, None).ok()?;
+        coordinator.check_read_available(located, &requirements).ok()?;
+        coordinator.read_from_owners(located.clone(), requirements, HintReplies::default(), &read).await.ok()
     }
 }

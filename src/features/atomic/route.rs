@@ -9,14 +9,13 @@ use super::bundles::phase_of;
 use super::messages::{ForwardedOperation, OperationReply};
 use super::{AtomicPlan, AtomicResult};
 use crate::datatypes::atomic::{Rejection, Step};
-use crate::dynamo::cluster::LayoutSnapshot;
-use crate::dynamo::coordinator::clock_retry;
 use crate::dynamo::coordinator::forward::{counts_from_wire, error_of, explain_of, malformed_reply_error};
 use crate::dynamo::coordinator::forwarded::{counted_message, explain_json};
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::replies::can_retry_elsewhere;
+use crate::dynamo::coordinator::retry::{Cause, Retries};
 use crate::dynamo::coordinator::time_left;
-use crate::dynamo::coordinator::withdrawal::{self, is_withdrawn};
+use crate::dynamo::coordinator::withdrawal::is_withdrawn;
 use crate::dynamo::peers::{Caller, ExtensionError, Silence};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{Bug, rare_paths};
@@ -25,6 +24,8 @@ use crate::platform::transport::messages::{RefusalCode, RefusalReply};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Mono, ObjectId, Stamp, StoreId, Wall};
+
+const RETRY_CAUSES: &[Cause] = &[Cause::LayoutChanged, Cause::JoinerStarting, Cause::ClockStepped, Cause::DiskStalled];
 
 impl Proposer {
     pub(super) async fn route_operation(
@@ -36,6 +37,7 @@ impl Proposer {
     ) -> Result<AtomicResult, Error> {
         // The first failure after which the operation may have been applied.
         let mut uncertain = None;
+        let mut retries = Retries::new(self.coordinator(), RETRY_CAUSES, deadline - plan.timeout, deadline);
         let mut plan = Cow::Borrowed(plan);
         let error = loop {
             let located = match self.locate_register(id, plan.trace) {
@@ -65,7 +67,7 @@ impl Proposer {
             if uncertain.is_some() && !is_repeatable(&plan) {
                 break error;
             }
-            if !self.wait_until_retryable(&error, &snapshot, plan.timeout, deadline).await {
+            if retries.wait(&error, &snapshot).await.is_none() {
                 break error;
             }
         };
@@ -76,28 +78,6 @@ impl Proposer {
             self.inner.metrics.quorum.unknown_writes.inc();
         }
         Err(uncertain.unwrap_or(error))
-    }
-
-    /// Returns whether to retry an operation that failed in the layouts of `snapshot`, after the wait that its cause
-    /// needs.
-    async fn wait_until_retryable(
-        &self,
-        error: &Error,
-        snapshot: &LayoutSnapshot,
-        timeout: Duration,
-        deadline: Mono,
-    ) -> bool {
-        let coordinator = self.coordinator();
-        if coordinator.can_retry_in_new_layout(snapshot, deadline) {
-            return true;
-        }
-        if coordinator.wait_for_join_retry(error, deadline).await {
-            return true;
-        }
-        if clock_retry::wait(coordinator, error, timeout, deadline).await {
-            return true;
-        }
-        withdrawal::wait_for_retry(coordinator, error, deadline).await
     }
 
     async fn try_proposers(

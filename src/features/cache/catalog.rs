@@ -33,7 +33,7 @@ pub(crate) enum Source {
 pub(crate) struct CacheBucket {
     pub(crate) source: Source,
     pub(crate) settings: CacheSettings,
-    pub(super) name: Bucket,
+    pub(crate) name: Bucket,
     /// Prefix of the bucket's keys in memory. A purge or a new source changes it, which hides all earlier entries.
     pub(super) namespace: u64,
     pub(crate) ttl: Duration,

@@ -159,12 +159,6 @@ impl Cache {
         Some(self.catalog().by_backing.get(store)?.first()?.name.clone())
     }
 
-    /// Returns whether `bucket` is a cache or backs one.
-    pub(crate) fn involves(&self, bucket: &Bucket) -> bool {
-        let catalog = self.catalog();
-        catalog.buckets.contains_key(bucket) || catalog.by_backing.contains_key(bucket)
-    }
-
     pub(crate) fn has_origin(&self, name: &Bucket) -> bool {
         self.catalog().buckets.get(name).is_some_and(|bucket| matches!(bucket.source, Source::Origin(_)))
     }

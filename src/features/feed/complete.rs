@@ -3,8 +3,8 @@
 use super::page::{Failure, PageBuilder};
 use super::round::LogOwners;
 use crate::datatypes::atomic::{Register, Version};
-use crate::dynamo::coordinator::{CoordinatedRead, required_owners};
-use crate::kv::{Change, ETag, Error, ReadOptions, RepairMode, expired, views};
+use crate::dynamo::coordinator::{CoordinatedRead, QuorumRead};
+use crate::kv::{Change, ETag, Error, RepairMode, expired, views};
 use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::changes::{LogPage, LogStart, LogStatus, ReadLog};
 use crate::protocol::causality::Object;
@@ -40,21 +40,16 @@ impl PageBuilder<'_> {
     /// Reads a key from a quorum and from `owners`, and makes a majority store the result.
     async fn read_including(&self, id: &ObjectId, owners: &[StoreId]) -> Result<CoordinatedRead, Error> {
         // Leave time to find an owner that does not respond, and to continue without it.
-        let timeout = self.time_left() / 4;
-        let options = ReadOptions {
-            r: Level::Quorum,
-            repair: Some(RepairMode::Sync),
-            timeout,
-            trace: self.options.trace,
-            ..ReadOptions::default()
-        };
-        required_owners::read_including(self.feeds.proposer.coordinator(), id, owners, &options).await
+        let time = self.feeds.env.time_limit(self.time_left() / 4);
+        let trace = self.options.trace.map(|trace| trace.id);
+        let read = QuorumRead { repair: Some(RepairMode::Sync), trace, ..QuorumRead::new(Level::Quorum, time) };
+        self.feeds.proposer.coordinator().read_including(id, owners, &read).await
     }
 
     /// Converts the result of a read to a change, and to the tag of its state.
     async fn change_of(&self, key: Key, found: CoordinatedRead) -> Result<(Change, Option<ETag>), Error> {
         let Some(object) = found.object else { return Ok((Change::deleted(key), None)) };
-        let now = self.feeds.peers.clock().time_to_read(Some(&object), self.time_left()).await?;
+        let now = self.feeds.peers.clock().time_to_read(Some(&object), self.deadline).await?;
         let etag =
             Some(ETag { digest: found.digest.unwrap_or_else(|| object.digest()), expired: expired(&object, now) });
         Ok((Change::of_siblings(key, views(&object, now), etag, self.options.values), etag))

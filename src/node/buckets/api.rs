@@ -155,9 +155,11 @@ impl Node {
         timeout: Duration,
     ) -> Option<BoxFuture<'a, Result<(), Error>>> {
         let services = self.services();
-        drop(confirmation::wait(&services.state, bucket, timeout)?);
+        drop(confirmation::wait(&services.state, bucket, services.state.env.time_limit(timeout))?);
         Some(Box::pin(async move {
-            let Some(wait) = confirmation::wait(&services.state, bucket, timeout) else { return Ok(()) };
+            let Some(wait) = confirmation::wait(&services.state, bucket, services.state.env.time_limit(timeout)) else {
+                return Ok(());
+            };
             wait.await
         }))
     }

@@ -11,7 +11,7 @@ use crate::kv::{Error, ErrorCode};
 use crate::node::state::NodeState;
 use crate::platform::env::{BoxFuture, Bug};
 use crate::protocol::ring::{BucketSettings, Layout};
-use crate::protocol::types::Bucket;
+use crate::protocol::types::{Bucket, TimeLimit};
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(1);
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
@@ -98,11 +98,11 @@ pub(crate) async fn run(node: &NodeState) {
     }
 }
 
-/// Returns the wait that a request needs before it uses the bucket's settings, if any. It takes at most half of `timeout`.
+/// Returns the wait that a request needs before it uses the bucket's settings, if any. It takes at most half of the time left.
 pub(crate) fn wait<'a>(
     node: &'a NodeState,
     bucket: &'a Bucket,
-    timeout: Duration,
+    time: TimeLimit,
 ) -> Option<BoxFuture<'a, Result<(), Error>>> {
     if knowledge(node, bucket) == Knowledge::Confirmed {
         return None;
@@ -110,7 +110,7 @@ pub(crate) fn wait<'a>(
 
     Some(Box::pin(async move {
         node.ensure_serving()?;
-        let deadline = node.env.clock.now() + timeout / 2;
+        let deadline = time.first_half(node.env.clock.now()).deadline;
         loop {
             match knowledge(node, bucket) {
                 Knowledge::Confirmed => return Ok(()),

@@ -50,23 +50,8 @@ impl Kv for Node {
         Some(self)
     }
 
-    fn submit(&self, mut request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        self.with_services(move |services| {
-            let metric = Some(Metric::Write(request.options.w));
-            let clock = &services.state.env.clock;
-            let described = describe::write(&request);
-            let max_delay = described.max_delay;
-            let arrived = (!max_delay.is_zero()).then(|| clock.now());
-
-            observe(&services.state, described, metric, request.options.explain, move |trace| {
-                if let Some(delay) = arrived.map(|at| clock.now().since(at)) {
-                    request.options.timeout -= delay.min(max_delay);
-                    request.add_delay(delay);
-                }
-                request.options.trace = trace;
-                Box::pin(services.requests.write_when_unfenced(request))
-            })
-        })
+    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        self.with_services(move |services| services.requests.submit(request))
     }
 
     writes_through_submit!();
@@ -143,7 +128,8 @@ impl Kv for Node {
 
     fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
         Box::pin(async move {
-            if let Some(wait) = confirmation::wait(&self.services().state, &bucket, timeout) {
+            let node = &self.services().state;
+            if let Some(wait) = confirmation::wait(node, &bucket, node.env.time_limit(timeout)) {
                 wait.await?;
             }
             request_defaults(self, &bucket)

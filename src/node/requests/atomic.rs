@@ -9,8 +9,11 @@ use super::fleet_gate::StoreAccess;
 use super::growth::check_replacement;
 use super::observation::{Metric, Observation};
 use super::store::with_trace_id;
+use super::write::Attempt;
 use crate::datatypes::atomic::{Action, Applied, Operation, Register, Version};
+use crate::dynamo::coordinator::QuorumRead;
 use crate::features::atomic::{AtomicPlan, AtomicResult};
+use crate::features::cache::CacheBucket;
 use crate::features::transactions::Registers;
 use crate::kv::atomic::not_atomic_error;
 use crate::kv::cache::OnMiss;
@@ -22,8 +25,7 @@ use crate::platform::request::RequestContext;
 use crate::protocol::causality::ExpiryChange;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::BucketKind;
-use crate::protocol::types::retry::FirstAttempt;
-use crate::protocol::types::{Bucket, ObjectId};
+use crate::protocol::types::{Bucket, ObjectId, TimeLimit};
 
 /// The service for linearizable buckets, and for atomic operations in caches.
 pub(crate) struct AtomicRequests {
@@ -33,6 +35,7 @@ pub(crate) struct AtomicRequests {
 }
 
 impl AtomicRequests {
+    /// Checks the bucket itself, because the Redis listener and the features call it without having resolved that.
     pub(crate) async fn apply(&self, id: &ObjectId, plan: AtomicPlan) -> Result<AtomicResult, Error> {
         self.node.ensure_serving()?;
         if self.catalog.kind_of(&id.bucket) != Some(BucketKind::Linearizable) {
@@ -70,8 +73,10 @@ impl AtomicRequests {
         &self,
         id: &ObjectId,
         options: &ReadOptions,
+        time: TimeLimit,
         on_miss: OnMiss,
     ) -> Result<ReadAnswer, Error> {
+        let left = || self.node.env.time_left(time);
         self.node.ensure_serving()?;
         reject_sloppy(options.sloppy, &id.bucket)?;
         let is_weak = self.node.proposer.is_below_majority(id, options.r)?;
@@ -79,13 +84,13 @@ impl AtomicRequests {
         // Only a read of one replica asks for a stale value. Any other level that is no majority is raised to one.
         if is_weak && options.r.is_one() && options.floor.is_none() {
             let admitted = StoreAccess::read(options).admit_key(&self.node, id)?;
-            let found = self.node.coordinator.get(id, options, None).await?;
+            let found = self.node.coordinator.admit_read(id, &QuorumRead::with_options(options, time), None).await?;
             admitted.confirm()?;
 
             let mut state = found.object.as_deref().map(Register::to_read).unwrap_or_default();
-            let now = self.node.peers.clock().time_to_read(found.object.as_deref(), options.timeout).await?;
+            let now = self.node.peers.clock().time_to_read(found.object.as_deref(), time.deadline).await?;
             state.entry.take_if(|entry| entry.is_expired(now));
-            let read = elements::assemble(self, id, state.into_read(), options.timeout).await?;
+            let read = elements::assemble(self, id, state.into_read(), left()).await?;
             let answer = read.into_read_answer(found.counted, with_trace_id(options.trace, found.explain));
             return Ok(answer.without_version());
         }
@@ -94,13 +99,13 @@ impl AtomicRequests {
             operation: Operation::new(Action::Read),
             level: if is_weak { Level::Quorum } else { options.r },
             durable: 0,
-            timeout: options.timeout,
+            timeout: left(),
             explain: options.explain,
             trace: options.trace.map(|trace| trace.id),
         };
 
         let AtomicResult { applied, counted, explain, .. } = self.apply(id, plan).await?;
-        let applied = elements::assemble(self, id, applied, options.timeout).await?;
+        let applied = elements::assemble(self, id, applied, left()).await?;
         let explain = with_trace_id(options.trace, explain);
         if on_miss != OnMiss::Lease && !options.floor.as_ref().is_some_and(FloorToken::is_before_load) {
             return Ok(applied.into_read_answer(counted, explain));
@@ -109,26 +114,26 @@ impl AtomicRequests {
         // A key without a record has no version that a later write and delete would change permanently.
         let mut gc_epoch = 0;
         if applied.version == Version::default() {
-            gc_epoch = Box::pin(self.apply_at_quorum(id, Operation::peek(), options.timeout)).await?.gc_epoch;
+            gc_epoch = Box::pin(self.apply_at_quorum(id, Operation::peek(), left())).await?.gc_epoch;
         }
         Ok(Applied { gc_epoch, ..applied }.into_load_answer(counted, explain))
     }
 
-    pub(crate) async fn write(
+    /// Writes to a `cache`, or else to a linearizable bucket.
+    pub(super) async fn write(
         &self,
-        mut request: WriteRequest,
-        first_attempt: Option<FirstAttempt>,
+        cache: Option<&CacheBucket>,
+        request: WriteRequest,
+        Attempt { time, first: first_attempt, mut rules }: Attempt,
     ) -> Result<WriteAnswer, Error> {
         self.node.ensure_serving()?;
-        check_replacement(self, &mut request).await?;
+        check_replacement(self, &request, time).await?;
 
         let id = &request.id;
         let options = &request.options;
-        let is_linearizable = self.catalog.kind_of(&id.bucket) == Some(BucketKind::Linearizable);
+        let is_linearizable = cache.is_none();
         if is_linearizable {
             reject_sloppy(options.sloppy || options.w == Level::Any, &id.bucket)?;
-        } else if self.node.cache.bucket(&id.bucket).is_none() {
-            return Err(not_atomic_error(id));
         } else if request.expiry_change() != ExpiryChange::Replace && options.ttl == Lifetime::Forever {
             let detail = format!("every value in cache bucket {} expires; use a ttl other than never", id.bucket);
             return Err(Error::bad_parameter(detail));
@@ -138,17 +143,16 @@ impl AtomicRequests {
             self.catalog.check_indexable(&id.bucket, request.value.as_ref())?;
         }
 
-        let mut rules = request.rules(self.catalog.rules_of(&id.bucket));
         if request.inherits_expiry {
             // A cache has a TTL even if its settings name none.
-            rules.ttl = rules.ttl.or_else(|| self.node.cache.bucket(&id.bucket).map(|cache| cache.ttl));
+            rules.ttl = rules.ttl.or(cache.map(|cache| cache.ttl));
         }
         let operation = request.to_operation(&rules, self.node.estimated_time())?;
         let plan = AtomicPlan {
             operation: Operation { first_attempt, ..operation },
             level: options.w,
             durable: options.durable,
-            timeout: options.timeout,
+            timeout: self.node.env.time_left(time),
             explain: options.explain,
             trace: options.trace.map(|trace| trace.id),
         };

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::fleet_gate::StoreAccess;
 use super::observation::{Metric, Observation};
 use super::store::{StoreRequests, Via};
+use super::write::Attempt;
 use crate::datatypes::atomic::Expiry;
 use crate::dynamo::replica::Change;
 use crate::features::atomic::AtomicPlan;
@@ -23,8 +24,7 @@ use crate::node::state::NodeState;
 use crate::platform::env::{BoxFuture, bugs};
 use crate::protocol::causality::BlindWrites;
 use crate::protocol::quorum::Level;
-use crate::protocol::types::retry::FirstAttempt;
-use crate::protocol::types::{Bucket, Key, ObjectId, Wall};
+use crate::protocol::types::{Bucket, Key, ObjectId, TimeLimit, Wall};
 
 /// The service for cache buckets and the store buckets behind them.
 pub(super) struct CacheRequests {
@@ -64,21 +64,22 @@ impl CacheRequests {
 
         Box::pin(async move {
             self.node.wait_while_paused().await;
+            let time = self.node.env.time_limit(options.timeout);
             ensure_cache_serving(&self.node, &bucket, &id.bucket)?;
             if let Some(read) = cache.read(&bucket, &id.key, &options, on_miss).await? {
                 return Ok(read);
             }
 
-            let answer = self.read_backing(&bucket, &id, options).await?;
+            let answer = self.read_backing(&bucket, &id, options, time).await?;
             let status = CacheStatus { outcome: CacheOutcome::Loaded, age: Duration::ZERO };
             Ok(CacheRead { answer, status: Some(status), lease: None })
         })
     }
 
-    async fn read_stored(&self, id: &ObjectId, options: ReadOptions) -> Result<ReadAnswer, Error> {
-        self.node.wait_while_paused().await;
+    async fn read_stored(&self, id: &ObjectId, options: ReadOptions, time: TimeLimit) -> Result<ReadAnswer, Error> {
+        let time = self.node.extend_by_pause(time).await;
         let mut observation = Observation::of_operation(&self.node, Metric::Read(options.r));
-        let mut result = Box::pin(self.store.read_and_show(id, &options, views_without_overwritten)).await;
+        let mut result = Box::pin(self.store.read_and_sign(id, &options, time, views_without_overwritten)).await;
         observation.end(&mut result, options.explain);
         result
     }
@@ -89,10 +90,11 @@ impl CacheRequests {
         bucket: &CacheBucket,
         id: &ObjectId,
         options: ReadOptions,
+        time: TimeLimit,
     ) -> Result<ReadAnswer, Error> {
         let r = if options.r.is_one() { self.catalog.rules_of(&id.bucket).r } else { options.r };
         let (stored, r) = self.backing_request(bucket, id, r)?;
-        self.read_stored(&stored, ReadOptions { r, ..options }).await
+        self.read_stored(&stored, ReadOptions { r, ..options }, time).await
     }
 
     /// Returns the stored object behind `id`, and `level` widened to all regions if this one has no replica of it.
@@ -111,68 +113,78 @@ impl CacheRequests {
         Ok((ObjectId::new(backing.clone(), id.key.clone()), level))
     }
 
-    /// Writes to a cache bucket, or to a store bucket that backs one.
+    /// Writes to a cache bucket.
     pub(super) async fn write(
         &self,
+        bucket: &Arc<CacheBucket>,
         request: WriteRequest,
-        first_attempt: Option<FirstAttempt>,
-        rules: BucketRules,
+        attempt: Attempt,
     ) -> Result<WriteAnswer, Error> {
-        let Some(bucket) = self.node.cache.bucket(&request.id.bucket) else {
-            return self.write_and_invalidate(request, first_attempt, None, rules).await;
-        };
-
-        let is_delete = request.is_delete();
-        let inherited = request.inherited_expiry(Some(bucket.ttl), self.node.estimated_time());
-        let WriteRequest { ref id, value, expires_at, options, patch, keep_ttl, lookup, inherits_expiry, .. } = request;
-        ensure_cache_serving(&self.node, &bucket, &id.bucket)?;
-        if patch.is_none() {
-            check_write(value.as_ref(), &options, rules.max_value)?;
+        ensure_cache_serving(&self.node, bucket, &request.id.bucket)?;
+        if request.patch.is_none() {
+            check_write(request.value.as_ref(), &request.options, attempt.rules.max_value)?;
         }
-
         if bucket.backing().is_some() {
-            let (stored, w) = self.backing_request(&bucket, id, options.w)?;
-            let mut rules = self.catalog.rules_of(&stored.bucket);
-            // A write to a cache replaces the value.
-            if rules.blind_writes == BlindWrites::Sibling {
-                rules.blind_writes = BlindWrites::Overwrite;
-            }
-
-            let mut options = WriteOptions { w, ..options };
-            if is_delete {
-                options = Box::pin(self.with_floor_of_a_load(&bucket, id, options)).await?;
-            }
-            let mut options = self.with_stored_floor(&stored, options).await?;
-
-            // The client has read the expiry of a cached copy, which is only a lower bound. So the coordinator must have the
-            // stored value. A client of release 0.8.0 reports no expiry, which must not cancel the store's TTL.
-            let inherits_expiry = inherits_expiry && (expires_at.is_some() || rules.ttl.is_none());
-            if inherits_expiry {
-                options.floor = self.floor_with_context(&stored, &options)?;
-            }
-
-            let write = WriteRequest {
-                expires_at,
-                options,
-                patch,
-                keep_ttl,
-                lookup,
-                inherits_expiry,
-                ..WriteRequest::new(stored, value)
-            };
-            return self.write_and_invalidate(write, first_attempt, Some(&id.bucket), rules).await;
+            return self.write_through(bucket, request, attempt).await;
         }
 
+        // An entry has only a TTL, so a fixed expiry becomes the time until then.
+        let now = self.node.estimated_time();
+        let inherited = request.inherited_expiry(Some(bucket.ttl), now);
+        let WriteRequest { ref id, value, expires_at, options, .. } = request;
         reject_durable(options.durable, &id.bucket)?;
-        let remaining = |at: Wall| Duration::from_millis(at.0.saturating_sub(self.node.estimated_time().0).max(1));
+        let remaining = |at: Wall| Duration::from_millis(at.0.saturating_sub(now.0).max(1));
         let fixed = expires_at.filter(|_| !matches!(inherited, Some(Expiry::After(_))));
         let ttl = fixed.map(remaining).map_or(options.ttl, Lifetime::For);
 
         let admitted = StoreAccess::write(&options).admit_key(&self.node, id)?;
-        let options = WriteOptions { ttl, ..options };
-        let answer = self.node.cache.write(&bucket, &id.key, value, &options, first_attempt).await?;
+        let options = WriteOptions { ttl, timeout: self.node.env.time_left(attempt.time), ..options };
+        let answer = self.node.cache.write(bucket, &id.key, value, &options, attempt.first).await?;
         admitted.confirm()?;
         Ok(answer)
+    }
+
+    /// Writes to the store bucket behind a cache.
+    async fn write_through(
+        &self,
+        bucket: &CacheBucket,
+        request: WriteRequest,
+        attempt: Attempt,
+    ) -> Result<WriteAnswer, Error> {
+        let is_delete = request.is_delete();
+        let WriteRequest { ref id, value, expires_at, options, patch, keep_ttl, lookup, inherits_expiry, .. } = request;
+        let (stored, w) = self.backing_request(bucket, id, options.w)?;
+
+        // A write to a cache replaces the value.
+        let mut rules = self.catalog.rules_of(&stored.bucket);
+        if rules.blind_writes == BlindWrites::Sibling {
+            rules.blind_writes = BlindWrites::Overwrite;
+        }
+        let mut options = WriteOptions { w, ..options };
+        if options.context.is_none() && !self.node.env.buggify.breaks(bugs::WRITE_THROUGH_SKIPS_READ) {
+            if is_delete {
+                options.floor = Box::pin(self.floor_of_a_load(bucket, id, &options, attempt)).await?;
+            }
+            options.floor = self.stored_floor(&stored, &options, attempt.time).await?;
+        }
+
+        // The client has read the expiry of a cached copy, which is only a lower bound. So the coordinator must have the
+        // stored value. A client of release 0.8.0 reports no expiry, which must not cancel the store's TTL.
+        let inherits_expiry = inherits_expiry && (expires_at.is_some() || rules.ttl.is_none());
+        if inherits_expiry {
+            options.floor = self.floor_with_context(&stored, &options)?;
+        }
+
+        let write = WriteRequest {
+            expires_at,
+            options,
+            patch,
+            keep_ttl,
+            lookup,
+            inherits_expiry,
+            ..WriteRequest::new(stored, value)
+        };
+        self.write_and_invalidate(write, Attempt { rules, ..attempt }, Some(bucket)).await
     }
 
     /// Returns a write's session floor, raised to its context.
@@ -181,74 +193,69 @@ impl CacheRequests {
         let keys = self.node.ensure_serving()?;
         let (generation, read) = open_context(&keys, stored, context)?;
         let floor = FloorToken(keys.sign_both(stored, generation, &read).1);
-        Ok(Some(options.floor.iter().fold(floor, |floor, own| floor.and(own))))
+        Ok(raised(options, floor))
     }
 
-    /// Makes a delete without a context supersede what the cache would load at its read level. If that level is unavailable,
-    /// the delete fails, unless it is sloppy or has chosen another write level than the bucket's.
-    async fn with_floor_of_a_load(
+    /// Returns the session floor with which a delete without a context supersedes what the cache would load at its read
+    /// level. If that level is unavailable, the delete fails, unless it is sloppy or has chosen another write level than the
+    /// bucket's.
+    async fn floor_of_a_load(
         &self,
         bucket: &CacheBucket,
         id: &ObjectId,
-        options: WriteOptions,
-    ) -> Result<WriteOptions, Error> {
-        let rules = self.catalog.rules_of(&id.bucket);
+        options: &WriteOptions,
+        Attempt { time, rules, .. }: Attempt,
+    ) -> Result<Option<FloorToken>, Error> {
         let (stored, r) = self.backing_request(bucket, id, rules.r)?;
-        let skips_read = self.node.env.buggify.breaks(bugs::WRITE_THROUGH_SKIPS_READ);
-        if options.context.is_some() || skips_read || implies(readable(options.w), r) {
-            return Ok(options);
+        if implies(readable(options.w), r) {
+            return Ok(options.floor.clone());
         }
 
-        let began = self.node.env.clock.now();
         let may_miss = options.sloppy || options.w != self.backing_request(bucket, id, rules.w)?.1;
-        let read = ReadOptions { timeout: options.timeout / 2, trace: options.trace, ..ReadOptions::default() };
-        let floor = match self.read_stored(&stored, without_waiting_for_repair(r, read)).await {
-            Ok(read) => Some(options.floor.iter().fold(read.floor, |floor, own| floor.and(own))),
-            Err(_) if may_miss => options.floor.clone(),
-            Err(error) => return Err(error),
-        };
-
-        let timeout = options.timeout.saturating_sub(self.node.env.clock.now().since(began)).max(options.timeout / 2);
-        Ok(WriteOptions { floor, timeout, ..options })
+        let read = without_waiting_for_repair(r, ReadOptions { trace: options.trace, ..ReadOptions::default() });
+        match self.read_stored(&stored, read, time.first_half(self.node.env.clock.now())).await {
+            Ok(read) => Ok(raised(options, read.floor)),
+            Err(_) if may_miss => Ok(options.floor.clone()),
+            Err(error) => Err(error),
+        }
     }
 
-    /// Makes a write without a context supersede what a quorum read shows, by adding that read's session floor. A context
-    /// would do the same, but would differ between attempts and so defeat the idempotency key.
-    async fn with_stored_floor(&self, stored: &ObjectId, options: WriteOptions) -> Result<WriteOptions, Error> {
-        if options.context.is_some() || self.node.env.buggify.breaks(bugs::WRITE_THROUGH_SKIPS_READ) {
-            return Ok(options);
-        }
-        let began = self.node.env.clock.now();
+    /// Returns the session floor with which a write without a context supersedes what a quorum read shows. A context would
+    /// do the same, but would differ between attempts and so defeat the idempotency key.
+    async fn stored_floor(
+        &self,
+        stored: &ObjectId,
+        options: &WriteOptions,
+        time: TimeLimit,
+    ) -> Result<Option<FloorToken>, Error> {
         let is_local = matches!(options.w, Level::LocalOne | Level::LocalQuorum);
         let r = if is_local { Level::LocalQuorum } else { Level::Quorum };
-        let read = ReadOptions { r, timeout: options.timeout / 2, trace: options.trace, ..ReadOptions::default() };
+        let read = ReadOptions { r, trace: options.trace, ..ReadOptions::default() };
 
         let needs_quorum = |quorum: Option<u32>| match options.w.number() {
             Some(w) => w >= quorum.unwrap_or(2) as usize,
             None => options.w != Level::LocalOne,
         };
-
-        let floor = match self.read_stored(stored, read).await {
-            Ok(read) => Some(options.floor.iter().fold(read.floor, |floor, own| floor.and(own))),
-            Err(error) if needs_quorum(error.required) && !options.sloppy => return Err(error),
+        match self.read_stored(stored, read, time.first_half(self.node.env.clock.now())).await {
+            Ok(read) => Ok(raised(options, read.floor)),
+            Err(error) if needs_quorum(error.required) && !options.sloppy => Err(error),
             // A weaker write stays available without a quorum.
-            Err(_) => options.floor.clone(),
-        };
-
-        let timeout = options.timeout.saturating_sub(self.node.env.clock.now().since(began)).max(options.timeout / 4);
-        Ok(WriteOptions { floor, timeout, ..options })
+            Err(_) => Ok(options.floor.clone()),
+        }
     }
 
-    async fn write_and_invalidate(
+    /// Writes to a store bucket that backs a cache. The client has written to it, or else `through` that cache.
+    pub(super) async fn write_and_invalidate(
         &self,
         write: WriteRequest,
-        first_attempt: Option<FirstAttempt>,
-        through: Option<&Bucket>,
-        rules: BucketRules,
+        attempt: Attempt,
+        through: Option<&CacheBucket>,
     ) -> Result<WriteAnswer, Error> {
-        let guard = self.node.cache.guard_write(&write.id, through, write.options.w, write.options.timeout);
-        let via = if through.is_some() { Via::Cache } else { Via::Store };
-        let result = self.store.write_and_sign(write, first_attempt, rules, via).await;
+        let left = self.node.env.time_left(attempt.time);
+        let guard = self.node.cache.guard_write(&write.id, through.map(|cache| &cache.name), write.options.w, left);
+        let via = through.map_or(Via::Store, |cache| Via::Cache(cache.layout().settings(&write.id.bucket).kind()));
+
+        let result = self.store.write_and_sign(write, attempt, via).await;
         match &result {
             Ok(answer) => guard.finish(&answer.floor).await?,
             Err(error) if error.outcome == Outcome::NotApplied => guard.disarm(),
@@ -256,6 +263,11 @@ impl CacheRequests {
         }
         result
     }
+}
+
+/// Returns a write's session floor, raised to `floor`.
+fn raised(options: &WriteOptions, floor: FloorToken) -> Option<FloorToken> {
+    Some(options.floor.iter().fold(floor, |floor, own| floor.and(own)))
 }
 
 fn reject_durable(durable: u32, bucket: &Bucket) -> Result<(), Error> {
@@ -301,8 +313,8 @@ impl CacheHost for WeakHost {
             let host = self.0.upgrade().ok_or_else(gone)?;
             let bucket = host.node.cache.bucket(&id.bucket).ok_or_else(gone)?;
             let sloppy = host.catalog.rules_of(&id.bucket).sloppy;
-            let options = ReadOptions { r: Level::One, floor, timeout, sloppy, ..ReadOptions::default() };
-            host.read_backing(&bucket, &id, options).await
+            let options = ReadOptions { r: Level::One, floor, sloppy, ..ReadOptions::default() };
+            host.read_backing(&bucket, &id, options, host.node.env.time_limit(timeout)).await
         })
     }
 

@@ -48,10 +48,12 @@ pub(super) async fn read(
         let detail = format!("{id} has no Redis collection, or no longer the one of the cursor");
         Error::refused(ErrorCode::PreconditionFailed, detail)
     };
+    let deadline = atomic.node.env.deadline_in(timeout);
     let found = atomic.apply_at_quorum(&id, Operation::new(Action::Read), timeout).await?;
     let read_part = |entry: &Entry, pages: &Pages| parts::read(entry, position.as_deref(), pages, max_value);
     let entry = found.entry.as_ref().ok_or_else(gone)?;
-    let (part, _) = atomic.node.collections.read(&atomic.locks, &id, timeout, entry, found.version, read_part).await?;
+    let (part, _) =
+        atomic.node.collections.read(&atomic.locks, &id, deadline.left(), entry, found.version, read_part).await?;
     let part = part.flatten().ok_or_else(gone)?;
 
     let value = Value { meta: Default::default(), ..value_of(part.entry) };

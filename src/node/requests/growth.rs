@@ -11,7 +11,7 @@ use crate::kv::usage::Quota;
 use crate::kv::{Condition, Error, WriteRequest};
 use crate::node::state::NodeState;
 use crate::protocol::index::EntryCodec;
-use crate::protocol::types::ObjectId;
+use crate::protocol::types::{ObjectId, TimeLimit};
 
 /// Returns the bytes of a key, its value and their entries in the bucket's indexes.
 fn stored_size(node: &NodeState, id: &ObjectId, value: &[u8], content_type: Option<&str>) -> u64 {
@@ -28,13 +28,15 @@ fn size_of_entry(node: &NodeState, id: &ObjectId, entry: &Entry) -> u64 {
 }
 
 /// Refuses a compare-and-set that would enlarge its value in a full bucket. Others pass, so that locks are renewed.
-pub(super) async fn check_replacement(atomic: &AtomicRequests, request: &mut WriteRequest) -> Result<(), Error> {
+pub(super) async fn check_replacement(
+    atomic: &AtomicRequests,
+    request: &WriteRequest,
+    time: TimeLimit,
+) -> Result<(), Error> {
     let (Some(Condition::Version(version)), Some(value)) = (request.condition, &request.value) else { return Ok(()) };
     let Some(quota) = atomic.node.usage.meter.reached_quota(&request.id.bucket) else { return Ok(()) };
 
-    let clock = &atomic.node.env.clock;
-    let began = clock.now();
-    let read = atomic.apply_at_quorum(&request.id, Operation::new(Action::Read), request.options.timeout / 2);
+    let read = atomic.apply_at_quorum(&request.id, Operation::new(Action::Read), atomic.node.env.time_left(time) / 2);
     let current = Box::pin(read).await?;
 
     let old_size = current.entry.map_or(0, |entry| size_of_entry(&atomic.node, &request.id, &entry));
@@ -43,8 +45,6 @@ pub(super) async fn check_replacement(atomic: &AtomicRequests, request: &mut Wri
     if current.version == version && old_size < new_size {
         return Err(quota.error());
     }
-
-    request.options.timeout = request.options.timeout.saturating_sub(clock.now().since(began));
     Ok(())
 }
 

@@ -2,62 +2,59 @@
 
 use super::fleet_gate::StoreAccess;
 use super::store::{StoreRequests, quorum_write, with_trace_id};
-use crate::dynamo::coordinator::{QuorumWrite, SessionFloor};
+use super::write::Attempt;
+use crate::dynamo::coordinator::write_memory::WriteMemory;
+use crate::dynamo::coordinator::{QuorumRead, QuorumWrite, SessionFloor};
 use crate::kv::mergeable::tokens_of;
-use crate::kv::{
-    Error, ErrorCode, ErrorReason, Outcome, ReadOptions, RepairMode, WriteAnswer, WriteRequest, open_context,
-};
+use crate::kv::{Error, ErrorCode, ErrorReason, Outcome, Patch, WriteAnswer, WriteRequest, open_context};
 use crate::platform::env::bugs;
 use crate::protocol::causality::mergeable::{DataType, floor_of_context, removal_context};
 use crate::protocol::causality::{ExpiryChange, Payload, Sibling, Supersedes, VersionVector};
 use crate::protocol::quorum::Level;
-use crate::protocol::types::retry::FirstAttempt;
+use crate::protocol::types::ObjectId;
 
 impl StoreRequests {
     pub(super) async fn write_mergeable(
         &self,
         data_type: DataType,
         request: WriteRequest,
-        first_attempt: Option<FirstAttempt>,
+        attempt: Attempt,
     ) -> Result<WriteAnswer, Error> {
+        let Attempt { time, ref rules, .. } = attempt;
+        let bytes = if let Some(Patch::Update(update)) = &request.patch { update.size() as usize } else { 0 };
+        let _memory = WriteMemory::of(&self.node.coordinator).reserve_update(bytes, time).await?;
+
         let keys = self.node.ensure_serving()?;
         let id = &request.id;
         let options = &request.options;
-        let rules = request.rules(self.catalog.rules_of(&request.id.bucket));
         let admitted = StoreAccess::write(options).admit_key(&self.node, id)?;
-        let command = request.to_command(data_type, &rules)?;
+        let command = request.to_command(data_type, rules)?;
         let context = options.context.as_ref().map(|token| open_context(&keys, id, token)).transpose()?;
 
         // The command itself keeps an expiry.
         let expiry = if request.is_touch() { ExpiryChange::Touch } else { ExpiryChange::Replace };
         let payload = Payload { expires_at: request.expires_at, ..command.to_payload(self.node.estimated_time()) };
-        let mut plan = QuorumWrite {
+        let plan = QuorumWrite {
             ttl: if request.expires_at.is_none() { options.ttl.within(rules.ttl) } else { None },
             request: request.update_request(context.as_ref().map(|(_, context)| context)),
-            first_attempt,
             lookup: request.lookup,
             return_body: true,
-            ..quorum_write(&keys, id, payload, expiry, options, &rules)?
+            ..quorum_write(&keys, id, payload, expiry, options, &attempt)?
         };
 
         let write = |plan| self.node.coordinator.admit_write(id, plan);
         let wrote = match context {
             _ if !command.update.uses_context() => write(plan).await,
             Some((generation, context)) => write(self.covering(plan, generation, context)).await,
-            None => {
-                let deadline = self.node.env.deadline_in(options.timeout);
-                loop {
-                    let (generation, context) = self.read_removal_context(&request, &plan).await?;
-                    plan.timeout = deadline.left();
-                    let wrote = write(self.covering(plan.clone(), generation, context)).await;
-                    // A busy counter can outrun its log between the read and the write.
-                    plan.timeout = deadline.left();
-                    let is_outdated = |error: &Error| error.reason() == Some(ErrorReason::ContextOutdated);
-                    if !wrote.as_ref().is_err_and(is_outdated) || plan.timeout < options.timeout / 4 {
-                        break wrote;
-                    }
+            None => loop {
+                let (generation, context) = self.read_removal_context(&request.id, &plan).await?;
+                let wrote = write(self.covering(plan.clone(), generation, context)).await;
+                // A busy counter can outrun its log between the read and the write.
+                let is_outdated = |error: &Error| error.reason() == Some(ErrorReason::ContextOutdated);
+                if !wrote.as_ref().is_err_and(is_outdated) || self.node.env.time_left(time) < time.timeout() / 4 {
+                    break wrote;
                 }
-            }
+            },
         }?;
         admitted.confirm()?;
 
@@ -89,21 +86,12 @@ impl StoreRequests {
     }
 
     /// Reads the key at a write's level, and returns the bucket's generation and the context of the result.
-    async fn read_removal_context(
-        &self,
-        request: &WriteRequest,
-        plan: &QuorumWrite,
-    ) -> Result<(u64, VersionVector), Error> {
-        let options = ReadOptions {
-            r: if plan.w == Level::Any { Level::One } else { plan.w },
-            timeout: plan.timeout / 2,
-            repair: Some(RepairMode::Off),
-            sloppy: plan.sloppy,
-            trace: request.options.trace,
-            ..ReadOptions::default()
-        };
+    async fn read_removal_context(&self, id: &ObjectId, plan: &QuorumWrite) -> Result<(u64, VersionVector), Error> {
+        let coordinator = &self.node.coordinator;
+        let r = if plan.w == Level::Any { Level::One } else { plan.w };
+        let read = QuorumRead { sloppy: plan.sloppy, ..coordinator.read_before(plan, r) };
 
-        let found = self.node.coordinator.get(&request.id, &options, plan.floor.as_ref()).await.map_err(|error| {
+        let found = coordinator.admit_read(id, &read, plan.floor.as_ref()).await.map_err(|error| {
             let detail = format!("could not read what to remove or replace, so nothing was written: {}", error.detail);
             Error { outcome: Outcome::NotApplied, detail, ..error }
         })?;

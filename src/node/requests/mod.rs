@@ -1,4 +1,5 @@
-//! Client requests: `observation` admits and records each one, and `dispatch` sends it to the service for its bucket.
+//! Client requests: `observation` admits and records each one, and `dispatch` or `write` sends it to the service
+//! for its bucket.
 
 mod api;
 mod atomic;
@@ -15,8 +16,8 @@ mod list;
 mod mergeable;
 pub(super) mod observation;
 mod query;
-mod retry;
 mod routing;
 mod store;
 mod transactions;
 mod watch;
+mod write;

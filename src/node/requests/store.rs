@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::fleet_gate::StoreAccess;
-use crate::dynamo::coordinator::{CoordinatedRead, CoordinatedWrite, QuorumWrite, SessionFloor};
-use crate::kv::admin::BucketRules;
+use super::write::Attempt;
+use crate::dynamo::coordinator::{CoordinatedRead, CoordinatedWrite, QuorumRead, QuorumWrite, SessionFloor};
 use crate::kv::expiry::{StoredExpiry, mark_request};
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{
@@ -18,15 +18,14 @@ use crate::protocol::causality::{ExpiryChange, Object, Payload, Supersedes, Toke
 use crate::protocol::pacing::Sampler;
 use crate::protocol::quorum::{Explain, Level};
 use crate::protocol::ring::BucketKind;
-use crate::protocol::types::retry::FirstAttempt;
-use crate::protocol::types::{ObjectId, Trace, Wall};
+use crate::protocol::types::{ObjectId, TimeLimit, Trace, Wall};
 
 /// The bucket that a client has written to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Via {
     Store,
-    /// A cache that the store backs.
-    Cache,
+    /// A cache in front of a store of this kind.
+    Cache(BucketKind),
 }
 
 /// The service for buckets of siblings, last writes and mergeable values.
@@ -41,33 +40,26 @@ impl StoreRequests {
         Self { node: Arc::clone(node), catalog: catalog.clone(), staleness_sampler: Sampler::default() }
     }
 
-    /// Has the coordinator read an object, hides its expired values, and signs its context.
-    pub(super) fn read_and_sign(
+    /// Has the coordinator read an object, returns the siblings that `views` selects, and signs their context.
+    pub(super) async fn read_and_sign(
         &self,
         id: &ObjectId,
         options: &ReadOptions,
-    ) -> impl Future<Output = Result<ReadAnswer, Error>> {
-        self.read_and_show(id, options, views)
-    }
-
-    /// Like [`Self::read_and_sign`], with the siblings that `views` selects.
-    pub(super) async fn read_and_show(
-        &self,
-        id: &ObjectId,
-        options: &ReadOptions,
+        time: TimeLimit,
         views: fn(&Object, Wall) -> Vec<SiblingView>,
     ) -> Result<ReadAnswer, Error> {
         let keys = self.node.ensure_serving()?;
         let floor = decode_floor(&keys, id, options.floor.as_ref())?;
         let admitted = StoreAccess::read(options).admit_key(&self.node, id)?;
 
-        let found = self.node.coordinator.get(id, options, floor.as_ref()).await?;
+        let read = QuorumRead::with_options(options, time);
+        let found = self.node.coordinator.admit_read(id, &read, floor.as_ref()).await?;
         admitted.confirm()?;
         self.sample_staleness(id, options, &found);
 
         let CoordinatedRead { object, digest, generation, counted, explain, .. } = found;
         let explain = with_trace_id(options.trace, explain);
-        let now = self.node.peers.clock().time_to_read(object.as_deref(), options.timeout).await?;
+        let now = self.node.peers.clock().time_to_read(object.as_deref(), time.deadline).await?;
         let siblings = object.as_ref().map_or_else(Vec::new, |object| views(object, now));
         if !siblings.is_empty() {
             self.node.metrics.quorum.siblings.observe(siblings.len() as f64);
@@ -91,10 +83,10 @@ impl StoreRequests {
     pub(super) async fn write_and_sign(
         &self,
         request: WriteRequest,
-        first_attempt: Option<FirstAttempt>,
-        rules: BucketRules,
+        attempt: Attempt,
         via: Via,
     ) -> Result<WriteAnswer, Error> {
+        let rules = &attempt.rules;
         request.check_touch_has_expiry(rules.ttl)?;
         if !request.ignores_limits {
             self.catalog.check_indexable(&request.id.bucket, request.value.as_ref())?;
@@ -125,16 +117,14 @@ impl StoreRequests {
         let supersedes = supersedes.map_err(|error| Error::refused(ErrorCode::ContextRequired, error.to_string()))?;
 
         let mut payload = Payload { expires_at: at, ..payload_of(value, now) };
-        let has_siblings = || self.catalog.kind_of(&id.bucket) == Some(BucketKind::Siblings);
-        payload.set_overwrite_mark(via == Via::Cache && options.context.is_none() && has_siblings());
+        payload.set_overwrite_mark(via == Via::Cache(BucketKind::Siblings) && options.context.is_none());
         let write = QuorumWrite {
             ttl,
             supersedes,
             shown_under,
             request,
-            first_attempt,
             lookup,
-            ..quorum_write(&keys, id, payload, expiry, options, &rules)?
+            ..quorum_write(&keys, id, payload, expiry, options, &attempt)?
         };
 
         // The response must show the new value, even if that expires while the write is in flight.
@@ -192,7 +182,7 @@ pub(super) fn quorum_write(
     payload: Payload,
     expiry: ExpiryChange,
     options: &WriteOptions,
-    rules: &BucketRules,
+    attempt: &Attempt,
 ) -> Result<QuorumWrite, Error> {
     // Fallbacks cannot count if the write needs the stored expiry. Otherwise, at level `any`, a hint alone is enough.
     let (w, sloppy) = match (options.w, expiry) {
@@ -206,12 +196,13 @@ pub(super) fn quorum_write(
         floor: decode_floor(keys, id, options.floor.as_ref())?,
         durable: options.durable,
         sloppy,
-        max_siblings: rules.max_siblings,
-        max_object: rules.max_object,
+        first_attempt: attempt.first,
+        max_siblings: attempt.rules.max_siblings,
+        max_object: attempt.rules.max_object,
         return_body: options.return_body,
         explain: options.explain,
         trace: options.trace.map(|trace| trace.id),
-        ..QuorumWrite::new(payload, w, options.timeout)
+        ..QuorumWrite::new(payload, w, attempt.time)
     })
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::atomic::AtomicRequests;
 use super::fleet_gate::StoreAccess;
 use super::growth::WithinQuota;
-use super::retry;
+use super::write::first_attempt;
 use crate::features::transactions::{self, Registers, Timing};
 use crate::kv::atomic::{Body, Output};
 use crate::kv::transaction::{TransactionPlan, not_linearizable_error};
@@ -47,7 +47,8 @@ pub(super) async fn run(
 pub(super) async fn transact(atomic: &AtomicRequests, request: TransactionRequest) -> Result<TransactionAnswer, Error> {
     atomic.node.ensure_serving()?;
     let bucket = &request.bucket;
-    if let Some(wait) = confirmation::wait(&atomic.node, bucket, request.timeout) {
+    let time = atomic.node.env.time_limit(request.timeout);
+    if let Some(wait) = confirmation::wait(&atomic.node, bucket, time) {
         wait.await?;
     }
     if atomic.catalog.kind_of(bucket) != Some(BucketKind::Linearizable) {
@@ -58,8 +59,7 @@ pub(super) async fn transact(atomic: &AtomicRequests, request: TransactionReques
         atomic.catalog.check_indexable(bucket, operation.value())?;
     }
 
-    let mut timeout = request.timeout;
-    let first_attempt = retry::first_attempt(&atomic.node, request.retry_age, &mut timeout).await;
+    let first_attempt = first_attempt(&atomic.node, request.retry_age, time).await;
     let mut plan = TransactionPlan::new(
         &request,
         &atomic.catalog.rules_of(bucket),
@@ -71,6 +71,7 @@ pub(super) async fn transact(atomic: &AtomicRequests, request: TransactionReques
         plan = plan.without_receipt();
     }
 
+    let timeout = atomic.node.env.time_left(time);
     let options = TransactionOptions { timeout, timing: Timing::Fixed, durable: request.durable, trace: request.trace };
     let body = WithinQuota::new(&atomic.node, &plan, atomic.node.usage.meter.reached_quota(bucket));
     let output = run(atomic, bucket, &body, options).await?;

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 
 use super::{Clock, Env};
 use crate::protocol::pacing::Backoff;
-use crate::protocol::types::Mono;
+use crate::protocol::types::{Mono, TimeLimit};
 
 /// Keeps a wait without a deadline within the range of every clock.
 const LONGEST_TIMER: Duration = Duration::from_secs(3600);
@@ -25,6 +25,15 @@ impl Env {
 
     pub(crate) fn deadline_in(&self, time: Duration) -> Deadline<'_> {
         Deadline::after(&*self.clock, time)
+    }
+
+    /// Starts the time of a request.
+    pub(crate) fn time_limit(&self, timeout: Duration) -> TimeLimit {
+        TimeLimit::new(self.clock.now(), timeout)
+    }
+
+    pub(crate) fn time_left(&self, time: TimeLimit) -> Duration {
+        self.deadline(time.deadline).left()
     }
 
     pub(crate) fn no_deadline(&self) -> Deadline<'_> {

@@ -38,5 +38,5 @@ pub(crate) use range::{PageSize, prefix_end};
 pub(crate) use setting::Setting;
 pub use stamp::Stamp;
 pub use time::{Mono, Wall};
-pub(crate) use time::{whole_micros, whole_millis};
+pub(crate) use time::{TimeLimit, whole_micros, whole_millis};
 pub use trace::{RequestName, Trace, TraceId};

@@ -43,6 +43,28 @@ impl Sub<Duration> for Mono {
     }
 }
 
+/// The time that a request has. It is fixed when the request enters the node, and every step gets it unchanged.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TimeLimit {
+    pub(crate) began: Mono,
+    pub(crate) deadline: Mono,
+}
+
+impl TimeLimit {
+    pub(crate) fn new(began: Mono, timeout: Duration) -> Self {
+        Self { began, deadline: began + timeout }
+    }
+
+    pub(crate) fn timeout(self) -> Duration {
+        self.deadline.since(self.began)
+    }
+
+    /// Returns the limit of a step that begins `now`, and must leave half of the remaining time to the later ones.
+    pub(crate) fn first_half(self, now: Mono) -> Self {
+        Self::new(now, self.deadline.since(now) / 2)
+    }
+}
+
 /// A wall-clock time in milliseconds since the Unix epoch. Used only for version timestamps, expiry, hint windows and
 /// display.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::ReadContext;
 use super::calls::{self, Event, GcEpochs, LocalReply, NO_EPOCHS};
 use super::first_round::{Due, FirstRound, LocalCopy, ReadTimer};
 use super::hedge_memory::HedgeMemory;
 use crate::dynamo::coordinator::hint_replies::HintReplies;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
-use crate::dynamo::coordinator::operation::{CoordinatedRead, ReadRequirements};
+use crate::dynamo::coordinator::operation::{CoordinatedRead, QuorumRead, ReadRequirements};
 use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::record_memory::RecordPermit;
 use crate::dynamo::coordinator::replies::{check_quorum, is_layout_mismatch, quorum_error};
@@ -47,8 +46,6 @@ pub(super) struct ReadAttempt {
     /// Replies from fallbacks that may count in place of owners.
     fallback_replies: Vec<(StoreId, ReplicaReply, Epoch)>,
     answer: Option<Result<CoordinatedRead, Error>>,
-    /// Whether the replies behind the answer differed.
-    divergent: bool,
     /// The combined GC epochs of the replies received.
     epochs: GcEpochs,
     /// Whether a GC seal has invalidated this attempt.
@@ -59,15 +56,16 @@ pub(super) struct ReadAttempt {
 }
 
 impl ReadAttempt {
-    /// Runs an attempt until it has a result, and says whether the replies differed. Returns `Ok(Err(sealed))` if a reply
-    /// predates another replica's GC seal, which invalidates the attempt.
+    /// Runs an attempt until it has a result. Returns `Ok(Err(sealed))` if a reply predates another replica's GC seal,
+    /// which invalidates the attempt.
     pub(super) async fn run(
-        read: ReadContext<'_>,
+        coordinator: &Coordinator,
+        read: &QuorumRead,
         first_round: FirstRound,
         located: &Arc<ObjectRoute>,
         requirements: ReadRequirements,
         hints: HintReplies,
-    ) -> Result<Result<(CoordinatedRead, bool), Epoch>, Error> {
+    ) -> Result<Result<CoordinatedRead, Epoch>, Error> {
         let FirstRound { ranking, open_quorum, started, local, asked, pending, received, timer } = first_round;
         let ReadRequirements { votes, hold, repair, floor, required } = requirements;
         let votes = votes.including(&required);
@@ -83,25 +81,24 @@ impl ReadAttempt {
             digest: Object::digest,
         };
 
-        let (recorder, explain_from) = read.coordinator.recorder(read.options.explain, read.began);
+        let (recorder, explain_from) = coordinator.recorder(read.explain, read.time.began);
         let mut fallback_replies = hints.each;
         // A hint stored on an owner does not count as that owner's response.
         fallback_replies.retain(|(store, ..)| !located.route.stores.contains(store));
 
         let mut attempt = Self {
-            coordinator: read.coordinator.clone(),
+            coordinator: coordinator.clone(),
             located: Arc::clone(located),
             hold,
             core: GetCore::new(plan, recorder),
             pending,
             local,
             asked,
-            deadline: read.deadline,
-            explain: read.options.explain,
+            deadline: read.time.deadline,
+            explain: read.explain,
             explain_from,
             fallback_replies,
             answer: None,
-            divergent: false,
             epochs: GcEpochs { epoch: hints.epoch, ..NO_EPOCHS },
             invalidated: false,
             memory: RecordPermit::default(),
@@ -109,8 +106,7 @@ impl ReadAttempt {
         };
 
         let actions = attempt.core.start(started);
-        if ranking.local().is_some()
-            && matches!(actions[..], [GetAction::Ask { to, .. }] if to == read.coordinator.inner.me)
+        if ranking.local().is_some() && matches!(actions[..], [GetAction::Ask { to, .. }] if to == coordinator.inner.me)
         {
             attempt.hedge_memory = HedgeMemory::Needed;
         }
@@ -120,7 +116,8 @@ impl ReadAttempt {
         }
 
         if attempt.is_open() {
-            let start_timer = || ReadTimer::start(read, &ranking, &attempt.hold, time_left(read.deadline, started));
+            let start_timer =
+                || ReadTimer::start(coordinator, read, &ranking, &attempt.hold, time_left(read.time.deadline, started));
             let timer = timer.unwrap_or_else(start_timer);
             attempt.wait_for_answer(timer).await;
         }
@@ -129,12 +126,11 @@ impl ReadAttempt {
         attempt.hedge_memory = HedgeMemory::NotNeeded;
 
         let Some(answer) = attempt.answer.take() else { return Ok(Err(attempt.epochs.sealed)) };
-        let answer = answer.map(|found| Ok((found, attempt.divergent)));
         if !attempt.pending.is_empty() {
             // Read repairs and late replies are handled in the background.
-            read.coordinator.inner.env.tasks.spawn(attempt.finish_repairs());
+            coordinator.inner.env.tasks.spawn(attempt.finish_repairs());
         }
-        answer
+        answer.map(Ok)
     }
 
     /// Returns whether the attempt has no result yet, and can still have one.
@@ -320,7 +316,6 @@ impl ReadAttempt {
                 }
                 GetAction::Answer(found) => {
                     self.record_floor_metric(true);
-                    self.divergent = found.divergent;
                     if found.divergent {
                         self.coordinator.inner.metrics.quorum.divergent_reads.inc();
                     }
@@ -330,6 +325,7 @@ impl ReadAttempt {
                         explain: self.explain(now),
                         digest: found.object.as_ref().and_then(|object| self.core.digest_of(object)),
                         object: found.object,
+                        divergent: found.divergent,
                         epoch: self.epochs.epoch,
                         generation: self.located.generation,
                         counted: found.counted,

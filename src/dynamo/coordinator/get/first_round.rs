@@ -2,18 +2,17 @@
 
 use std::time::Duration;
 
-use super::ReadContext;
 use super::calls::{self, Event, LocalReply};
 use crate::dynamo::cluster::QuorumGuard;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
-use crate::dynamo::coordinator::operation::{CoordinatedRead, ReadRequirements};
+use crate::dynamo::coordinator::operation::{CoordinatedRead, QuorumRead, ReadRequirements};
 use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::ranking::Ranking;
 use crate::dynamo::coordinator::state::{Coordinator, time_left};
 use crate::kv::RepairMode;
 use crate::platform::env::{BoxFuture, Clock, unstable};
 use crate::protocol::quorum::{Level, Requirement, SimpleQuorum};
-use crate::protocol::types::{Mono, StoreId};
+use crate::protocol::types::{Mono, StoreId, TimeLimit};
 
 /// The outcome of looking for the local copy in memory.
 #[derive(Default)]
@@ -64,14 +63,15 @@ impl FirstRound {
     /// keeps what it has learnt for the state machine.
     pub(super) async fn read_if_replicas_agree(
         &mut self,
-        read: ReadContext<'_>,
+        coordinator: &Coordinator,
+        read: &QuorumRead,
         located: &ObjectRoute,
         requirements: &ReadRequirements,
     ) -> Option<CoordinatedRead> {
-        let ReadContext { coordinator, options, began, deadline } = read;
+        let TimeLimit { began, deadline } = read.time;
         let env = &coordinator.inner.env;
 
-        let (_, explain_from) = coordinator.recorder(options.explain, began);
+        let (_, explain_from) = coordinator.recorder(read.explain, began);
         let needs_explain = |now| explain_from.is_some_and(|from| from <= now);
         if requirements.floor.is_some() || needs_explain(self.started) || env.buggify.at(unstable::NO_SHORT_READ_PATH) {
             return None;
@@ -96,7 +96,7 @@ impl FirstRound {
         }
 
         while !self.pending.is_empty() {
-            let start_timer = || ReadTimer::start(read, &self.ranking, &requirements.hold, timeout);
+            let start_timer = || ReadTimer::start(coordinator, read, &self.ranking, &requirements.hold, timeout);
             let event = self.timer.get_or_insert_with(start_timer).next_event(&mut self.pending).await?;
             let now = env.clock.now();
             let confirms = match &event {
@@ -121,6 +121,7 @@ impl FirstRound {
         Some(CoordinatedRead {
             object: result.object,
             digest,
+            divergent: false,
             epoch: epochs.epoch,
             generation: located.generation,
             counted: result.counted,
@@ -147,13 +148,19 @@ pub(super) enum Due {
 
 impl ReadTimer {
     /// Starts the timer of a read that has `timeout` left, and credits the hedge budget.
-    pub(super) fn start(read: ReadContext<'_>, ranking: &Ranking, quorum: &Requirement, timeout: Duration) -> Self {
-        let inner = &read.coordinator.inner;
-        if read.options.hedge {
+    pub(super) fn start(
+        coordinator: &Coordinator,
+        read: &QuorumRead,
+        ranking: &Ranking,
+        quorum: &Requirement,
+        timeout: Duration,
+    ) -> Self {
+        let inner = &coordinator.inner;
+        if read.hedge {
             inner.hedges.lock().deposit();
         }
 
-        let hedges = read.options.hedge && read.options.r != Level::All;
+        let hedges = read.hedge && read.r != Level::All;
         let delays = hedges.then(|| ranking.hedge_delays(&inner.peers, quorum, timeout));
         let hedge_after = delays.map(|delays| delays.early).filter(|delay| *delay < timeout);
         let overdue = delays.map_or(timeout, |delays| delays.overdue);

@@ -10,12 +10,12 @@ use bytes::Bytes;
 
 use super::calls::{CallLimit, ListCall, hedge_delay, may_hedge};
 use super::page_digest::PageDigest;
-use super::{FoundKey, ListPlan, ListRules, is_chosen};
+use super::{FoundKey, ListPlan, ListRules, RETRY_CAUSES, is_chosen};
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::ranking::Ranking;
 use crate::dynamo::coordinator::replies::votes_needed;
-use crate::dynamo::coordinator::restart_retry::RestartRetry;
+use crate::dynamo::coordinator::retry::Retries;
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::peers::SILENT_AFTER;
 use crate::kv::{Error, ErrorCode, Outcome, SMALL_PAGE_BYTES};
@@ -82,7 +82,7 @@ impl<'a> GroupRead<'a> {
     ) -> Result<Option<GroupPage>, Error> {
         let began = coordinator.now();
         let deadline = began + plan.timeout;
-        let mut restart_retry = RestartRetry::new(began, deadline);
+        let mut retries = Retries::new(coordinator, RETRY_CAUSES, began, deadline);
         let mut limit = CallLimit::Failover;
 
         loop {
@@ -97,10 +97,7 @@ impl<'a> GroupRead<'a> {
             if was_slow && limit.extend(coordinator.time_left(deadline)) {
                 continue;
             }
-            if !coordinator.can_retry_in_new_layout(&read.located.snapshot, deadline)
-                && !restart_retry.is_due(coordinator, &error)
-                && !coordinator.wait_for_join_retry(&error, deadline).await
-            {
+            if retries.wait(&error, &read.located.snapshot).await.is_none() {
                 return Err(error);
             }
         }

@@ -36,7 +36,7 @@ pub(crate) use self::query::IndexRead;
 pub(in crate::dynamo) use self::serve::ScanOptions;
 use super::pending::Pending;
 use super::replies::{level_error, votes_needed};
-use super::restart_retry::RestartRetry;
+use super::retry::{Cause, Retries};
 use super::route::Routes;
 use super::state::{Coordinator, Inner};
 use crate::dynamo::cluster::LayoutSnapshot;
@@ -49,6 +49,7 @@ use crate::protocol::quorum::{Level, LevelError, NoVote};
 use crate::protocol::ring::{BucketKind, Layout};
 use crate::protocol::types::{Bucket, Digest, Key, ListRange, Mono, PartitionId, StoreId, TraceId, Wall};
 
+const RETRY_CAUSES: &[Cause] = &[Cause::LayoutChanged, Cause::ReplicaReturned, Cause::JoinerStarting];
 /// Maximum number of pages that a node builds at once. Each may use twice its byte limit in memory.
 const MAX_CONCURRENT_PAGES: usize = 64;
 const MAX_REPLY_KEYS: u32 = 20_000;
@@ -320,7 +321,7 @@ impl Coordinator {
         let began = self.now();
         let deadline = began + plan.timeout;
 
-        let mut restart_retry = RestartRetry::new(began, deadline);
+        let mut retries = Retries::new(self, RETRY_CAUSES, began, deadline);
         let mut again = 0;
         let mut limit = CallLimit::Failover;
         loop {
@@ -351,9 +352,7 @@ impl Coordinator {
             }
 
             if !page.gaps.is_empty()
-                && (self.can_retry_in_new_layout(&snapshot, deadline)
-                    || restart_retry.has_member_returned(self)
-                    || self.wait_for_join_retry(&Error::incomplete_listing(&plan.bucket), deadline).await)
+                && retries.wait(&Error::incomplete_listing(&plan.bucket), &snapshot).await.is_some()
             {
                 continue;
             }

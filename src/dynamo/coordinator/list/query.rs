@@ -17,6 +17,7 @@ use super::{FoundKey, GroupPage, ListPlan, ListRules, PageSlot, is_chosen};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::replies::level_error;
+use crate::dynamo::coordinator::retry::{Cause, Retries};
 use crate::dynamo::coordinator::route::Routes;
 use crate::dynamo::coordinator::state::{Coordinator, InFlightSlot};
 use crate::kv::index::PageQuery;
@@ -130,7 +131,7 @@ impl<'a> IndexRead<'a> {
             };
 
             if !assignment.gaps.is_empty() && !env.buggify.injects(Bug::QueryHidesGaps) {
-                self.wait_to_retry(self.gap_error(&snapshot, &assignment)).await?;
+                self.wait_to_retry(self.gap_error(&snapshot, &assignment), &snapshot).await?;
                 continue;
             }
 
@@ -304,7 +305,7 @@ impl<'a> IndexRead<'a> {
     }
 
     /// Forgets the failures if asking again may help, and returns `error` otherwise.
-    async fn wait_to_retry(&mut self, error: Error) -> Result<(), Error> {
+    async fn wait_to_retry(&mut self, error: Error, snapshot: &LayoutSnapshot) -> Result<(), Error> {
         let clock = &self.coordinator.inner.env.clock;
         let failures = std::mem::take(&mut self.failures);
         let has_failed = |reason| failures.iter().any(|failure| failure.reason == reason);
@@ -318,7 +319,9 @@ impl<'a> IndexRead<'a> {
             clock.sleep(BUILD_POLL_INTERVAL).await;
             return Ok(());
         }
-        if self.coordinator.wait_for_join_retry(&error, self.deadline()).await { Ok(()) } else { Err(error) }
+
+        let mut retries = Retries::new(self.coordinator, &[Cause::JoinerStarting], self.began, self.deadline());
+        retries.wait(&error, snapshot).await.map(drop).ok_or(error)
     }
 
     fn gap_error(&self, snapshot: &LayoutSnapshot, assignment: &Assignment) -> Error {

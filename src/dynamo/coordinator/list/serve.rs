@@ -118,7 +118,7 @@ pub(super) async fn scan_local_keys(
 
     // Leave time for the reply to reach the coordinator.
     let deadline = coordinator.now() + budget / 4 * 3;
-    let passed = WriteFences(&coordinator.inner.layout_manager).pass(&wanted.bucket, layout, || deadline).await;
+    let passed = WriteFences(&coordinator.inner.layout_manager).pass(&wanted.bucket, layout, deadline).await;
     passed.map_err(|fenced| RefusalReply::new(RefusalCode::Layout, fenced.to_string()))?;
 
     let replica = &coordinator.inner.replica;

@@ -4,23 +4,22 @@
 
 use futures_util::future::join;
 
-use crate::dynamo::coordinator::get::ReadContext;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
-use crate::dynamo::coordinator::operation::QuorumWrite;
+use crate::dynamo::coordinator::operation::{QuorumRead, QuorumWrite};
 use crate::dynamo::coordinator::record_memory::RecordPermit;
-use crate::dynamo::coordinator::restart_retry::RestartRetry;
+use crate::dynamo::coordinator::retry::{Cause, Retries};
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::coordinator::write_memory::WriteMemory;
 use crate::dynamo::peers::Rank;
 use crate::dynamo::replica::{ExpiredValues, LocalRead, OverwriteCheck};
-use crate::kv::{Error, ErrorCode, ReadOptions, RepairMode};
+use crate::kv::{Error, ErrorCode, RepairMode};
 use crate::platform::env::{Bug, bugs};
 use crate::protocol::causality::mergeable::LONG_AGO;
 use crate::protocol::causality::{ExpiryChange, Supersedes, VersionVector, decode_head, encode_object};
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::retry::AttemptLookup;
-use crate::protocol::types::{StoreId, Trace, Wall};
+use crate::protocol::types::{StoreId, Wall};
 
 /// The state of the local copy of a counter, set or map.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -242,16 +241,10 @@ impl Coordinator {
         self.read_requirement(located, r).is_ok_and(|votes| votes.feasible(|store| up.is_up(store)).is_ok())
     }
 
-    /// Returns the options of a read that prepares `write`, and leaves it half of the remaining time.
-    pub(in crate::dynamo::coordinator) fn read_before(&self, write: &QuorumWrite, r: Level) -> ReadOptions {
-        let timeout = self.time_left(write.deadline()) / 2;
-        ReadOptions {
-            r,
-            timeout,
-            repair: Some(RepairMode::Off),
-            trace: write.trace.map(Trace::from),
-            ..ReadOptions::default()
-        }
+    /// Returns a read that prepares `write`, and leaves it half of the remaining time.
+    pub(crate) fn read_before(&self, write: &QuorumWrite, r: Level) -> QuorumRead {
+        let time = write.time.first_half(self.now());
+        QuorumRead { repair: Some(RepairMode::Off), trace: write.trace, ..QuorumRead::new(r, time) }
     }
 
     /// Merges the result of a read at level `r` into the local copy, if that read succeeds in half the remaining time.
@@ -262,12 +255,11 @@ impl Coordinator {
         r: Level,
         write: &QuorumWrite,
     ) -> Result<VersionVector, Error> {
-        let mut restart_retry = RestartRetry::new(self.now(), write.deadline());
+        let mut retries = Retries::new(self, &[Cause::ReplicaReturned], self.now(), write.deadline());
         let found = loop {
-            let options = self.read_before(write, r);
-            let read = ReadContext::begin(self, &options);
-            match self.coordinate_read(read.locate(&located.id)?, None, read).await {
-                Err(error) if restart_retry.is_due(self, &error) => {}
+            let current = self.locate(&located.id)?.with_trace(write.trace);
+            match self.read_as_owner(current, None, &self.read_before(write, r)).await {
+                Err(error) if retries.wait(&error, &located.snapshot).await.is_some() => {}
                 found => break found?,
             }
         };

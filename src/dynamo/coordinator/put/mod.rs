@@ -21,32 +21,36 @@ use tokio::sync::oneshot;
 use self::catch_up::{CaughtUp, Lookup};
 pub(super) use self::driver::WriteDrivers;
 use self::task::{Acknowledged, WriteTask};
-use super::clock_retry;
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedWrite, QuorumWrite};
 use super::replies::{level_error, not_applied_error};
+use super::retry::{Cause, Retries};
 use super::state::{Coordinator, IdempotencyClaim};
-use super::withdrawal::{self, Withdrawal, forward_to_healthy_owner, is_withdrawn};
-use crate::dynamo::cluster::{Fenced, HiddenWrite, LayoutSnapshot, WriteFences};
+use super::withdrawal::{Withdrawal, forward_to_healthy_owner, is_withdrawn};
+use crate::dynamo::cluster::{Fenced, WriteFences};
 use crate::dynamo::peers::{Peers, Rank};
 use crate::dynamo::replica::{ExpiredValues, LocalWrite, OverwriteCheck, ReplicaError};
-use crate::kv::{Error, ErrorCode, Outcome};
+use crate::kv::{Error, ErrorCode, InternalCause, Outcome};
 use crate::protocol::causality::mergeable::Command;
 use crate::protocol::causality::{self, Payload, Supersedes, VersionVector};
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::{ObjectId, Wall};
 
+const RETRY_CAUSES: &[Cause] =
+    &[Cause::LayoutChanged, Cause::FloorUnmet, Cause::JoinerStarting, Cause::ClockStepped, Cause::DiskStalled];
+
 impl Coordinator {
     /// Waits for a permit, and routes the write until it is answered or can no longer be retried.
     pub(crate) async fn admit_write(&self, id: &ObjectId, mut write: QuorumWrite) -> Result<CoordinatedWrite, Error> {
         let admitted = Arc::new(self.admit()?);
-        write.began = self.now();
+        let (now, deadline) = (self.now(), write.deadline());
 
         // Leave part of the timeout for the write itself, and more if an Idempotency-Key requires a read first.
-        let timeout = if write.request.is_some() { write.timeout / 2 } else { write.timeout / 4 * 3 };
+        let left = deadline.since(now);
+        let timeout = if write.request.is_some() { left / 2 } else { left / 4 * 3 };
         let permit = self.acquire_permit(&self.inner.writes, timeout).await?;
 
-        let mut floor_attempts = 0;
+        let mut retries = Retries::new(self, RETRY_CAUSES, now, deadline);
         loop {
             // Register as in flight before reading the layouts; see `InFlightOps`.
             let guard = self.inner.layout_manager.in_flight().take();
@@ -58,38 +62,18 @@ impl Coordinator {
                 write.supersedes = Supersedes::Covered(VersionVector::new());
             }
 
-            let wrote = self.route_write(id, located, &write, (Arc::clone(&admitted), guard)).await;
-            let Err(error) = wrote else { return permit.finish(wrote) };
-            // Boxed to keep the future small for writes that succeed.
-            if !Box::pin(self.wait_until_write_retryable(&error, &snapshot, &mut floor_attempts, &mut write)).await {
-                return permit.finish(Err(error));
+            let error = match self.route_write(id, located, &write, (Arc::clone(&admitted), guard)).await {
+                Err(error) if error.outcome == Outcome::NotApplied => error,
+                // After any other failure, a retry could apply the write twice.
+                wrote => return permit.finish(wrote),
+            };
+            match retries.wait(&error, &snapshot).await {
+                None => return permit.finish(Err(error)),
+                // By a time from before the step, an owner would take the write for late.
+                Some(Cause::ClockStepped) => write.payload.written_at = self.inner.peers.clock().now().estimate(),
+                Some(_) => {}
             }
         }
-    }
-
-    /// Returns whether to retry a write that failed in the layouts of `snapshot`, after the wait that its cause needs.
-    async fn wait_until_write_retryable(
-        &self,
-        error: &Error,
-        snapshot: &LayoutSnapshot,
-        floor_attempts: &mut u32,
-        write: &mut QuorumWrite,
-    ) -> bool {
-        let deadline = write.deadline();
-        // A retry could apply the write twice.
-        if error.outcome != Outcome::NotApplied {
-            return false;
-        }
-
-        if self.wait_until_retryable(error, snapshot, floor_attempts, deadline).await {
-            return true;
-        }
-        if clock_retry::wait(self, error, write.timeout, deadline).await {
-            // By a time from before the step, an owner would take the write for late.
-            write.payload.written_at = self.inner.peers.clock().now().estimate();
-            return true;
-        }
-        withdrawal::wait_for_retry(self, error, deadline).await
     }
 
     /// Coordinates a write here if this node is a fit owner, and otherwise forwards it. `guard` holds the write's admission
@@ -256,7 +240,7 @@ impl Coordinator {
         // The creation of the bucket hides earlier writes, so a write passes the fence both before and after it is stored.
         let located = Arc::new(located);
         let fences = WriteFences(&self.inner.layout_manager);
-        fences.pass(&located.id.bucket, located.snapshot.newest(), || deadline).await?;
+        fences.pass(&located.id.bucket, located.snapshot.newest(), deadline).await?;
         let overwrite_check = self.overwrite_check(&located, &write, lookup, caught_up.read.take());
         let has_read = overwrite_check.is_some() && self.reads_at_write_level(&located, &write, lookup);
         let answered = self
@@ -269,7 +253,7 @@ impl Coordinator {
                     "the node stopped before the write was answered",
                 ))
             });
-        match fences.pass(&located.id.bucket, located.snapshot.newest(), || deadline).await {
+        match fences.pass(&located.id.bucket, located.snapshot.newest(), deadline).await {
             Ok(()) => answered,
             Err(fenced) => Err(fenced_error(fenced, answered.err())),
         }
@@ -373,7 +357,10 @@ fn floor_timeout_error() -> Error {
 fn fenced_error(fenced: Fenced, failure: Option<Error>) -> Error {
     match fenced {
         Fenced::Created if failure.as_ref().is_some_and(|error| error.outcome == Outcome::NotApplied) => fenced.into(),
-        Fenced::Created => HiddenWrite::error(),
+        Fenced::Created => Error {
+            internal_cause: Some(InternalCause::HiddenWrite),
+            ..Error::new(ErrorCode::NotServing, Outcome::Unknown, fenced.to_string())
+        },
         Fenced::Undecided | Fenced::Moved => {
             failure.unwrap_or_else(|| Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, fenced.to_string()))
         }

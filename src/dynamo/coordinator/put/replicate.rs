@@ -168,7 +168,7 @@ impl WriteTask {
     /// Starts counting acks and sends the write to the other owners.
     fn send_to_owners(&mut self, versioned: VersionedWrite) -> Option<Replication> {
         let requirement = self.coordinator.write_requirement(&self.located, self.write.w).ok()?;
-        let (recorder, explain_from) = self.coordinator.recorder(self.write.explain, self.write.began);
+        let (recorder, explain_from) = self.coordinator.recorder(self.write.explain, self.write.time.began);
         self.explain_from = explain_from;
 
         let env = &self.coordinator.inner.env;
@@ -370,7 +370,7 @@ impl WriteTask {
             }
             Event::Failed { from, why } => {
                 // A write that waits for a slow flush can span two steps of a rolling restart (I-READY).
-                for owner in self.coordinator.inner.peers.up().returned_after(self.write.began) {
+                for owner in self.coordinator.inner.peers.up().returned_after(self.write.time.began) {
                     if !self.resent.contains(&owner) && core.retry(now, owner) {
                         self.resent.push(owner);
                         pending.push(self.send(owner, &[], core, versioned));

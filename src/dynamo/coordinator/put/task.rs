@@ -142,7 +142,7 @@ impl WriteTask {
 
         let Counted { answered, needed, .. } = counted;
         let waited = match why {
-            PutFailure::DeadlinePassed => format!("in {:?}", self.write.timeout),
+            PutFailure::DeadlinePassed => format!("in {:?}", self.write.time.timeout()),
             PutFailure::TooFewAcks => "and too few others are available".to_owned(),
         };
         let detail =

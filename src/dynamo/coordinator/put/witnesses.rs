@@ -95,7 +95,7 @@ impl Witnesses<'_> {
     /// Returns the longest time that can have passed since the write got its version, if that is known.
     fn max_age(self) -> Option<Duration> {
         if !self.first.replayed {
-            return Some(self.coordinator.now().since(self.write.began));
+            return Some(self.coordinator.now().since(self.write.time.began));
         }
 
         // A timestamp can be this far ahead of this node's clock.
