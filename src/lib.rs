@@ -33,9 +33,9 @@ pub use bytes::Bytes;
 pub use client::Client;
 #[doc(inline)]
 pub use kv::{
-    BoxError, BucketHandle, ChangeOptions, Codec, Condition, Confirmation, ContextToken, Counter, Error, ErrorCode,
-    HandleError, Json, KeyEntry, Kv, LockGuard, Map, NearCache, NearCacheStats, Outcome, ReadAnswer, Session, Set,
-    SiblingView, Update, Value, Version, WriteAnswer, mock::MockKv,
+    BoxError, BucketChange, BucketHandle, ChangeOptions, Codec, Condition, Confirmation, ContextToken, Counter, Error,
+    ErrorCode, HandleError, Json, KeyEntry, Kv, KvWrapper, LockGuard, Map, NearCache, NearCacheStats, Outcome,
+    ReadAnswer, Session, Set, SiblingView, Update, Value, Version, WriteAnswer, mock::MockKv,
 };
 #[doc(inline)]
 pub use node::{Builder, Node};
@@ -92,6 +92,12 @@ pub mod changes {
     pub use crate::kv::{Change, ChangeCursor, ChangeOptions, ChangePage, Invalidations, Until, Watch, WatchKv};
 }
 
+/// The status of a read from a cache bucket, and the leases of loads.
+pub mod cache {
+    #[doc(inline)]
+    pub use crate::kv::cache::{CacheOutcome, CacheStatus, Lease, LeaseUpdate, OnMiss};
+}
+
 /// Transactions across the keys of a linearizable bucket.
 pub mod transactions {
     #[doc(inline)]
@@ -108,8 +114,7 @@ pub mod indexes {
 pub mod listing {
     #[doc(inline)]
     pub use crate::kv::{
-        ElementPage, KeyGap, KeyPage, KeyView, ListCursor, ListOptions, ListRange, Pages, RangeKey, RangePage, Scan,
-        ScanEntry, ScanPage,
+        ElementPage, KeyGap, KeyPage, KeyView, ListCursor, ListOptions, ListRange, Pages, Scan, ScanEntry, ScanPage,
     };
 }
 

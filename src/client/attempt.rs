@@ -11,7 +11,6 @@ use http_body_util::{BodyExt, Full};
 use percent_encoding::percent_decode_str;
 use reqwest::{Method, Url};
 
-use super::inherit::Inherit;
 use super::retry::Failure;
 use super::transport::Transport;
 use super::{is_url_safe, proxy};
@@ -25,6 +24,15 @@ use crate::kv::{
 use crate::platform::security::tls::error::{HANDSHAKE_FAILED, TlsError};
 use crate::protocol::quorum::{Explain, Level};
 use crate::protocol::types::{ObjectId, Trace};
+
+/// The options of a request for which the bucket's settings apply, in place of the values in
+/// [`ReadOptions`] or [`WriteOptions`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Inherit {
+    pub(crate) r: bool,
+    pub(crate) w: bool,
+    pub(crate) sloppy: bool,
+}
 
 /// Response size limit. It fits an envelope of the largest object, in both base64 and text, with a margin.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
@@ -385,6 +393,7 @@ pub(super) fn read_answer(answer: &SuccessResponse) -> Result<ReadAnswer, Error>
         floor: floor(answer),
         etag,
         counted: envelope.read.unwrap_or_default(),
+        cache: None,
         explain: envelope.explain.clone(),
         siblings: views(envelope).ok_or_else(|| malformed_response("the response has malformed siblings"))?,
     })

@@ -20,27 +20,31 @@ fn request(method: Method, id: &ObjectId) -> Request {
     )
 }
 
-pub(super) async fn read(
-    client: &Client,
-    id: ObjectId,
-    cursor: Option<String>,
-    timeout: Duration,
-) -> Result<ElementPage, Error> {
-    let mut request = request(Method::GET, &id);
-    cursor.into_iter().for_each(|cursor| request.param("cursor", cursor));
-    let response = client.execute(Route::Owners(&id), request, timeout, true, true).await?;
-    decode_json(&response).map(ElementsDocument::into_page)
-}
+impl Client {
+    /// Reads a page of a Redis collection; see [`Node::elements`](crate::Node::elements).
+    pub async fn elements(
+        &self,
+        id: ObjectId,
+        cursor: Option<String>,
+        timeout: Duration,
+    ) -> Result<ElementPage, Error> {
+        let mut request = request(Method::GET, &id);
+        cursor.into_iter().for_each(|cursor| request.param("cursor", cursor));
+        let response = Box::pin(self.execute(Route::Owners(&id), request, timeout, true, true)).await?;
+        decode_json(&response).map(ElementsDocument::into_page)
+    }
 
-pub(super) async fn append(
-    client: &Client,
-    id: ObjectId,
-    value: Value,
-    offset: u64,
-    timeout: Duration,
-) -> Result<(), Error> {
-    let invalid = || Error::bad_parameter("the elements must be JSON, with a collection's content type");
-    let mut request = request(Method::POST, &id);
-    request.json(serde_json::to_vec(&AppendDocument::of(&value, offset).ok_or_else(invalid)?).unwrap_or_default());
-    client.execute(Route::Owners(&id), request, timeout, true, true).await.map(drop)
+    /// Adds elements to a Redis collection; see [`Node::append_elements`](crate::Node::append_elements).
+    pub async fn append_elements(
+        &self,
+        id: ObjectId,
+        value: Value,
+        offset: u64,
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        let invalid = || Error::bad_parameter("the elements must be JSON, with a collection's content type");
+        let mut request = request(Method::POST, &id);
+        request.json(serde_json::to_vec(&AppendDocument::of(&value, offset).ok_or_else(invalid)?).unwrap_or_default());
+        Box::pin(self.execute(Route::Owners(&id), request, timeout, true, true)).await.map(drop)
+    }
 }

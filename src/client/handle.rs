@@ -33,9 +33,16 @@ impl Client {
         Ok(BucketDefaults { max_clock_drift, ..BucketDefaults::of(&details.view, details.cache.as_ref())? })
     }
 
-    pub(super) async fn replace_settings(&self, bucket: Bucket, settings: serde_json::Value) -> Result<(), Error> {
+    pub(super) async fn replace_settings(
+        &self,
+        bucket: Bucket,
+        settings: serde_json::Value,
+    ) -> Result<Confirmation, Error> {
         let precondition = replace_any(&self.bucket(&bucket, CONFIGURE_TIMEOUT).await?);
-        self.set_bucket(&bucket, &settings, &precondition, CONFIGURE_TIMEOUT).await.map(drop).or_else(accept_repeat)
+        self.set_bucket(&bucket, &settings, &precondition, CONFIGURE_TIMEOUT)
+            .await
+            .map(|_| Confirmation::Confirmed)
+            .or_else(accept_repeat)
     }
 
     pub(super) async fn ensure_settings(

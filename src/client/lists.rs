@@ -8,7 +8,7 @@ use super::target::Route;
 use super::{Client, decode_json};
 use crate::kv::wire;
 use crate::kv::wire::range::{FolderDocument, KeyDocument, PageDocument};
-use crate::kv::{Error, ErrorCode, ListOptions, ListRange, Outcome, RangePage};
+use crate::kv::{Error, ErrorCode, KeyPage, ListOptions, Outcome};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::Bucket;
 
@@ -17,12 +17,13 @@ impl Client {
     pub(crate) async fn fetch_page(
         &self,
         bucket: &Bucket,
-        range: &ListRange,
         options: &ListOptions,
         r: Option<Level>,
-    ) -> Result<RangePage, Error> {
+    ) -> Result<KeyPage, Error> {
+        let range = &options.range;
         options.check()?;
         range.check()?;
+
         let mut request = Request::new(Method::GET, (super::buckets::path(bucket, "/keys")?, Vec::new()));
         if !options.prefix.is_empty() {
             request.param("prefix_b64", wire::to_base64(&options.prefix));
@@ -34,6 +35,7 @@ impl Client {
         if let Some(end) = &range.end {
             request.param("end_b64", wire::to_base64(end));
         }
+
         if let Some(query) = &range.index {
             request.param("index", &query.name);
             let begins_with = query.begins_with.clone().map(serde_json::Value::from);
@@ -56,6 +58,7 @@ impl Client {
         if range.repairs_deletes {
             request.header(wire::TOMBSTONES, "repair");
         }
+
         if let Some(r) = r {
             request.param("r", r.to_string());
         }
@@ -69,12 +72,13 @@ impl Client {
             request.param("cursor", cursor.0.clone());
         }
         request.trace(options.trace);
+
         let answer = self.execute(Route::AnyNode, request, options.timeout, true, true).await?;
         let PageDocument { keys, folders, cursor, gaps, layout, .. } = decode_json(&answer)?;
-        let keys: Option<Vec<_>> = keys.into_iter().map(KeyDocument::decode).collect();
+        let keys: Option<Vec<_>> = keys.into_iter().map(KeyDocument::view).collect();
         let folders: Option<Vec<_>> = folders.into_iter().flatten().map(FolderDocument::decode).collect();
         let malformed = || Error::new(ErrorCode::Internal, Outcome::Unknown, "the response has a malformed key entry");
-        let page = RangePage {
+        let page = KeyPage {
             keys: keys.ok_or_else(malformed)?,
             folders: folders.ok_or_else(malformed)?,
             cursor,

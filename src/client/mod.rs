@@ -18,7 +18,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error as ThisError;
 
-use crate::kv::Patch;
 use crate::kv::admin::layouts::{
     AbortRequest, CommitRequest, ForceRequest, LayoutChangeStarted, LayoutView, OperationView, PlanRequest, PlanView,
     SkipRequest,
@@ -28,14 +27,14 @@ use crate::kv::admin::{
     HintsWaited, InitView, Members, Owners, RegionsView, RepairBegun, RepairRequest, RingView, SnapshotBegun,
     SnapshotRequest, SnapshotsView, StalenessView, Status, TombstonesView, WorkerCommand, WorkerView, WorkersView,
 };
-use crate::kv::cache::CacheKv;
+use crate::kv::cache::{Lease, LeaseUpdate, OnMiss};
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::kv::wire::date;
+use crate::kv::{BucketChange, Confirmation, KeyPage, Patch};
 use crate::kv::{
-    BucketDefaults, ChangeOptions, ChangePage, Condition, Error, ErrorCode, IndexKv, Kv, ListOptions, ListRange,
-    Outcome, RangePage, ReadAnswer, ReadOptions, WatchKv, WriteAnswer, WriteRequest, writes_through_submit,
+    BucketDefaults, ChangeOptions, ChangePage, Condition, Error, ErrorCode, IndexKv, Kv, ListOptions, Outcome,
+    ReadAnswer, ReadOptions, WatchKv, WriteAnswer, WriteRequest,
 };
-use crate::kv::{ElementPage, Value};
 use crate::platform::env::{BoxFuture, Env};
 use crate::protocol::types::retry::AttemptLookup;
 use crate::protocol::types::{Bucket, ObjectId, Wall, parse};
@@ -57,7 +56,6 @@ mod handle;
 mod health;
 mod identity;
 mod indexes;
-mod inherit;
 mod lists;
 mod liveness;
 mod proxy;
@@ -68,10 +66,10 @@ mod transaction;
 mod transport;
 mod watch;
 
+pub(crate) use attempt::Inherit;
 use attempt::{Destination, Request, SuccessResponse};
 pub use builder::{ClientBuildError, ClientBuilder};
 use health::Health;
-pub(crate) use inherit::Inherit;
 use liveness::Liveness;
 #[cfg(feature = "cli")]
 pub(crate) use retry::{is_rate_limited, is_worth_retrying};
@@ -558,12 +556,14 @@ impl Client {
             (Some(_), None) => Method::PUT,
             (None, None) => Method::DELETE,
         };
+
         options.return_body = returns_value;
         let has_new_key = options.idempotency_key.is_none() && self.inner.config.idempotent;
         if has_new_key {
             options.idempotency_key = Some(Bytes::from(format!("{:032x}", self.inner.env.entropy.u128())));
         }
         let safe = options.idempotency_key.is_some();
+
         let mut request = attempt::write_request(method, &id, value, &options)?.inheriting(self.inherit);
         request.retry_age = retry_age;
         if let Some(at) = expires_at {
@@ -601,22 +601,22 @@ impl Client {
             Some(Patch::Touch) => request.param("touch", "true"),
             Some(patch) => request.json(serde_json::to_vec(&crate::kv::Update::from(patch)).unwrap_or_default()),
         }
+
         let answer = self.execute(Route::Owners(&id), request, options.timeout, safe, true).await?;
         attempt::write_answer(&answer, &options)
     }
 }
 
-#[deny(clippy::missing_trait_methods)]
 impl Kv for Client {
-    fn as_cache(&self) -> Option<&dyn CacheKv> {
-        Some(self)
-    }
-
     fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
         Box::pin(async move {
-            let request = attempt::read_request(&id, &options)?.inheriting(self.inherit);
-            let answer = self.execute(Route::Owners(&id), request, options.timeout, true, true).await?;
-            attempt::read_answer(&answer)
+            let mut request = attempt::read_request(&id, &options)?.inheriting(self.inherit);
+            if options.on_miss == OnMiss::Lease {
+                request.header(crate::kv::wire::cache::LEASE, "acquire");
+            }
+
+            let response = self.execute(Route::Owners(&id), request, options.timeout, true, true).await?;
+            Ok(ReadAnswer { cache: cache::status_of(&response), ..attempt::read_answer(&response)? })
         })
     }
 
@@ -624,72 +624,43 @@ impl Kv for Client {
         Box::pin(self.write(request))
     }
 
-    writes_through_submit!();
-
-    crate::kv::lists_through_range!();
-
-    fn list_range(
-        &self,
-        bucket: Bucket,
-        range: ListRange,
-        options: ListOptions,
-    ) -> BoxFuture<'_, Result<RangePage, Error>> {
-        Box::pin(async move { self.fetch_page(&bucket, &range, &options, Some(options.r)).await })
-    }
-
-    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
-        Box::pin(self.fetch_changes(bucket, options))
-    }
-
-    fn elements(
-        &self,
-        id: ObjectId,
-        cursor: Option<String>,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<ElementPage, Error>> {
-        Box::pin(elements::read(self, id, cursor, timeout))
-    }
-
-    fn append_elements(
-        &self,
-        id: ObjectId,
-        value: Value,
-        offset: u64,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(elements::append(self, id, value, offset, timeout))
+    fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
+        Box::pin(async move { self.fetch_page(&bucket, &options, Some(options.r)).await })
     }
 
     fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
         Box::pin(transaction::send(self, request))
     }
 
-    fn as_indexes(&self) -> Option<&dyn IndexKv> {
-        Some(self)
-    }
-
-    fn as_watch(&self) -> Option<&dyn WatchKv> {
-        Some(self)
+    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
+        Box::pin(self.fetch_changes(bucket, options))
     }
 
     fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
         Box::pin(self.request_defaults(bucket, timeout))
     }
 
-    fn configure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(self.replace_settings(bucket, settings))
+    fn change_bucket(&self, bucket: Bucket, change: BucketChange) -> BoxFuture<'_, Result<Confirmation, Error>> {
+        match change {
+            BucketChange::Ensure(named) => Box::pin(async move { self.ensure_settings(&bucket, &named).await }),
+            BucketChange::Replace(settings) => Box::pin(self.replace_settings(bucket, settings)),
+        }
     }
 
-    fn ensure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move { self.ensure_settings(&bucket, &settings).await.map(|result| result.log(&bucket)) })
+    fn update_lease(&self, id: ObjectId, lease: Lease, update: LeaseUpdate) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(cache::update_lease(self.clone(), id, lease, update))
     }
 
-    fn ensure_and_confirm_bucket(
-        &self,
-        bucket: Bucket,
-        settings: serde_json::Value,
-    ) -> BoxFuture<'_, Result<crate::kv::Confirmation, Error>> {
-        Box::pin(async move { self.ensure_settings(&bucket, &settings).await })
+    fn as_watch(&self) -> Option<&dyn WatchKv> {
+        Some(self)
+    }
+
+    fn as_indexes(&self) -> Option<&dyn IndexKv> {
+        Some(self)
+    }
+
+    fn environment(&self) -> Env {
+        self.inner.env.clone()
     }
 }
 

@@ -359,6 +359,7 @@ impl Applied {
             context,
             floor: FloorToken(FLOOR.to_owned()),
             counted,
+            cache: None,
             explain,
         }
     }

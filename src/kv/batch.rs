@@ -284,7 +284,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::super::mock::{MockKv, write_timeout};
-    use super::super::{KeyPage, ListOptions, Outcome, Session};
+    use super::super::{KvWrapper, Outcome, Session};
     use super::*;
     use crate::platform::env::{BoxFuture, Env};
     use crate::protocol::types::{Bucket, Key};
@@ -365,27 +365,25 @@ mod tests {
         }
     }
 
-    impl Kv for Slow {
-        fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
+    impl KvWrapper for Slow {
+        fn wrapped(&self) -> &(impl Kv + ?Sized) {
+            &self.kv
+        }
+
+        fn wrap_get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
             Box::pin(async move {
                 self.admit().await?;
                 self.kv.get(id, options).await
             })
         }
 
-        fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        fn wrap_submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
             Box::pin(async move {
-                self.admit().await?;
-                self.kv.put(id, value, options).await
+                if !request.is_delete() {
+                    self.admit().await?;
+                }
+                self.kv.submit(request).await
             })
-        }
-
-        fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-            self.kv.delete(id, options)
-        }
-
-        fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
-            self.kv.list(bucket, options)
         }
     }
 

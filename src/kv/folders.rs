@@ -6,9 +6,7 @@
 
 use bytes::Bytes;
 
-use super::{
-    Error, ErrorCode, GapsSeen, ListCursor, ListOptions, MAX_PAGE_KEYS, MAX_PREFIX_BYTES, RangeKey, RangePage,
-};
+use super::{Error, ErrorCode, GapsSeen, KeyPage, KeyView, ListCursor, ListOptions, MAX_PAGE_KEYS, MAX_PREFIX_BYTES};
 use crate::protocol::types::{Bucket, Key, ListRange, prefix_end};
 
 /// The most keys that a listing requests for each entry that the previous one yielded. It limits the keys read from a
@@ -17,20 +15,20 @@ const KEYS_PER_ENTRY: usize = 32;
 
 /// An entry of a page.
 pub(crate) enum Listed {
-    Key(RangeKey),
+    Key(KeyView),
     Folder(Key),
 }
 
 impl Listed {
     pub(crate) const fn name(&self) -> &Key {
         match self {
-            Self::Key(key) => &key.view.key,
+            Self::Key(key) => &key.key,
             Self::Folder(folder) => folder,
         }
     }
 }
 
-impl RangePage {
+impl KeyPage {
     /// Returns the number of keys and folders.
     pub(crate) const fn entry_count(&self) -> usize {
         self.keys.len() + self.folders.len()
@@ -67,25 +65,20 @@ const AFTER_FOLDER: u8 = 1;
 /// [`finish`](Self::finish) after any of them.
 pub(crate) struct FolderWalk<'a> {
     bucket: &'a Bucket,
-    range: &'a ListRange,
     delimiter: &'a [u8],
     options: &'a ListOptions,
     position: Position,
     /// The limit of the next listing.
     batch: usize,
     bytes_left: usize,
-    page: RangePage,
+    page: KeyPage,
     gaps: GapsSeen,
 }
 
 impl<'a> FolderWalk<'a> {
     /// Starts a page that ends at `max_bytes`. Returns `None` if the range has no delimiter.
-    pub(crate) fn new(
-        bucket: &'a Bucket,
-        range: &'a ListRange,
-        options: &'a ListOptions,
-        max_bytes: usize,
-    ) -> Result<Option<Self>, Error> {
+    pub(crate) fn new(bucket: &'a Bucket, options: &'a ListOptions, max_bytes: usize) -> Result<Option<Self>, Error> {
+        let range = &options.range;
         let Some(delimiter) = &range.delimiter else { return Ok(None) };
         options.check()?;
         range.check()?;
@@ -100,45 +93,45 @@ impl<'a> FolderWalk<'a> {
         };
         Ok(Some(Self {
             bucket,
-            range,
             delimiter,
             options,
             position,
             batch: options.limit.min(KEYS_PER_ENTRY),
             bytes_left: max_bytes,
-            page: RangePage::default(),
+            page: KeyPage::default(),
             gaps: GapsSeen::default(),
         }))
     }
 
     /// Returns the ordinary listing to perform next, or `None` if the page is complete.
-    pub(crate) fn next_listing(&self) -> Option<(ListRange, ListOptions)> {
+    pub(crate) fn next_listing(&self) -> Option<ListOptions> {
         if self.is_full() {
             return None;
         }
 
-        let mut range = ListRange { delimiter: None, ..self.range.clone() };
-        let mut options = ListOptions { limit: self.batch, cursor: None, ..self.options.clone() };
+        let mut next = ListOptions { limit: self.batch, cursor: None, ..self.options.clone() };
+        next.range.delimiter = None;
         match &self.position {
             Position::Start => {}
             Position::AfterKey(key) => {
-                options.cursor = Some(range.cursor_after(self.bucket, &options.prefix, range.position_of(key.clone())));
+                let position = next.range.position_of(key.clone());
+                next.cursor = Some(next.range.cursor_after(self.bucket, &next.prefix, position));
             }
-            Position::AfterFolder(folder) => range = range_past(range, folder)?,
+            Position::AfterFolder(folder) => next.range = range_past(next.range, folder)?,
             Position::End => return None,
         }
-        Some((range, options))
+        Some(next)
     }
 
     /// Adds the result of that listing.
-    pub(crate) fn add(&mut self, listed: RangePage) -> Result<(), Error> {
+    pub(crate) fn add(&mut self, listed: KeyPage) -> Result<(), Error> {
         self.gaps.add(&listed.gaps);
         self.page.layout = listed.layout;
 
         let keys_read = listed.keys.len();
         let entries_before = self.page.entry_count();
         for key in listed.keys {
-            if self.is_in_last_folder(key.view.key.as_bytes()) {
+            if self.is_in_last_folder(key.key.as_bytes()) {
                 continue;
             }
             if self.is_full() {
@@ -151,7 +144,7 @@ impl<'a> FolderWalk<'a> {
             None => self.position = Position::End,
             Some(cursor) => {
                 let options = ListOptions { cursor: Some(cursor), ..self.options.clone() };
-                let reached = self.range.key_at(self.range.resume_after(self.bucket, &options)?);
+                let reached = options.range.key_at(options.resume_after(self.bucket)?);
                 if !self.is_in_last_folder(&reached) {
                     self.position = Position::AfterKey(reached);
                 }
@@ -166,17 +159,17 @@ impl<'a> FolderWalk<'a> {
         Ok(())
     }
 
-    pub(crate) fn finish(self) -> RangePage {
+    pub(crate) fn finish(self) -> KeyPage {
         let stored = match &self.position {
             Position::AfterKey(key) => Some([&[AFTER_KEY], &key[..]].concat()),
-            Position::AfterFolder(folder) if range_past(self.range.clone(), folder).is_some() => {
+            Position::AfterFolder(folder) if range_past(self.options.range.clone(), folder).is_some() => {
                 Some([&[AFTER_FOLDER], &folder[..]].concat())
             }
             Position::Start | Position::AfterFolder(_) | Position::End => None,
         };
-        let scope = cursor_scope(self.range, &self.options.prefix);
+        let scope = cursor_scope(&self.options.range, &self.options.prefix);
         let cursor = stored.map(|stored| ListCursor::after(self.bucket, &scope, &stored));
-        RangePage { cursor, gaps: self.gaps.gaps().to_vec(), ..self.page }
+        KeyPage { cursor, gaps: self.gaps.gaps().to_vec(), ..self.page }
     }
 
     const fn is_full(&self) -> bool {
@@ -188,8 +181,8 @@ impl<'a> FolderWalk<'a> {
     }
 
     /// Adds a key, or its folder if it has one.
-    fn push(&mut self, key: RangeKey) -> Result<(), Error> {
-        let name = key.view.key.as_bytes();
+    fn push(&mut self, key: KeyView) -> Result<(), Error> {
+        let name = key.key.as_bytes();
         let prefix = self.options.prefix.len();
         let rest = name.get(prefix..).unwrap_or_default();
         let Some(at) = rest.windows(self.delimiter.len()).position(|part| part == self.delimiter) else {
@@ -236,12 +229,13 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::kv::{ETag, KeyView};
+    use crate::kv::ETag;
     use crate::protocol::types::Digest;
 
     /// Lists like a node, whose page can end at a deleted key. Each key is paired with whether it is live.
-    fn list(bucket: &Bucket, keys: &[(Bytes, bool)], range: &ListRange, options: &ListOptions) -> RangePage {
-        let after = range.resume_after(bucket, options).unwrap();
+    fn list(bucket: &Bucket, keys: &[(Bytes, bool)], options: &ListOptions) -> KeyPage {
+        let range = &options.range;
+        let after = options.resume_after(bucket).unwrap();
         let position = |key: &Bytes| range.position_of(key.clone());
         let is_wanted = |key: &Bytes| key.starts_with(&options.prefix) && range.contains(key) && position(key) > after;
         let mut scanned: Vec<_> = keys.iter().filter(|(key, _)| is_wanted(key)).collect();
@@ -251,13 +245,12 @@ mod tests {
         let last = scanned.get(options.limit - 1);
         let listed = |key: &Bytes| {
             let etag = ETag { digest: Digest([0; _]), expired: 0 };
-            let view = KeyView { key: Key::new(key.clone()).unwrap(), etag, siblings: 1, values: None };
-            RangeKey { view, context: None, term: None }
+            KeyView { key: Key::new(key.clone()).unwrap(), etag, siblings: 1, values: None, context: None, term: None }
         };
-        RangePage {
+        KeyPage {
             keys: scanned.iter().filter(|(_, is_live)| *is_live).map(|(key, _)| listed(key)).collect(),
             cursor: last.map(|(key, _)| range.cursor_after(bucket, &options.prefix, position(key))),
-            ..RangePage::default()
+            ..KeyPage::default()
         }
     }
 
@@ -288,14 +281,14 @@ mod tests {
                 expected.reverse();
             }
 
-            let mut options = ListOptions { prefix: prefix.clone(), limit, ..ListOptions::default() };
+            let mut options = ListOptions { prefix: prefix.clone(), range: range.clone(), limit, ..ListOptions::default() };
             let mut actual = Vec::new();
             for pages in 0.. {
                 prop_assert!(pages <= keys.len(), "the cursor does not advance");
-                let mut walk = FolderWalk::new(&bucket, &range, &options, max_bytes).unwrap().unwrap();
+                let mut walk = FolderWalk::new(&bucket, &options, max_bytes).unwrap().unwrap();
                 for _ in 0..listings_per_page {
-                    let Some((range, options)) = walk.next_listing() else { break };
-                    walk.add(list(&bucket, &keys, &range, &options)).unwrap();
+                    let Some(options) = walk.next_listing() else { break };
+                    walk.add(list(&bucket, &keys, &options)).unwrap();
                 }
 
                 let mut page = walk.finish();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Error, ErrorCode, IndexQuery, KeyView, Kv, ListCursor, ListOptions, ListRange, RangeKey, Value};
+use super::{Error, ErrorCode, IndexQuery, KeyView, Kv, ListCursor, ListOptions, Value};
 use crate::platform::env::BoxFuture;
 use crate::protocol::index::{
     EntryCodec, IndexError, IndexScope, IndexSpec, MAX_ELEMENTS, MAX_ENTRY_BYTES, QueryBounds, Row, Skipped, check_name,
@@ -163,18 +163,19 @@ pub(crate) struct PageQuery<'a> {
 }
 
 impl<'a> PageQuery<'a> {
-    /// `query` is that of `range`, and `delimiter` is the bucket's `group_by`.
+    /// `query` is that of `options`, and `delimiter` is the bucket's `group_by`.
     pub(crate) fn new(
         index: &'a Index,
         delimiter: Option<u8>,
         query: &IndexQuery,
-        range: &ListRange,
         options: &ListOptions,
     ) -> Result<Self, Error> {
+        let range = &options.range;
         options.check()?;
         if !range.start.is_empty() || range.end.is_some() {
             return Err(IndexError::KeyBounds.into());
         }
+
         let bounds = QueryBounds::new(&index.spec, index.version, delimiter, query, &options.prefix, range.reverse)?;
         let cursor_scope = [&index.id.0.to_be_bytes()[..], &bounds.identity].concat();
         let entry = options.cursor.as_ref().map(|cursor| cursor.open(&index.bucket, &cursor_scope, MAX_ENTRY_BYTES));
@@ -183,6 +184,7 @@ impl<'a> PageQuery<'a> {
                           repeat the previous page's query, or start again without a cursor";
             Error::bad_parameter(detail)
         })?;
+
         let after = bounds.entries.position_of(entry.unwrap_or_default());
         Ok(Self { index, bounds, after, cursor_scope, returns_values: options.values })
     }
@@ -192,19 +194,19 @@ impl<'a> PageQuery<'a> {
     }
 
     /// Returns the rows of a key's values that match and follow the cursor, with their positions. They may repeat.
-    pub(crate) fn rows_of(&self, key: &RangeKey) -> Vec<(Bytes, Row)> {
-        let values = key.view.values.iter().flatten().filter_map(|sibling| sibling.value.as_ref());
-        let name = key.view.key.as_bytes();
+    pub(crate) fn rows_of(&self, key: &KeyView) -> Vec<(Bytes, Row)> {
+        let values = key.values.iter().flatten().filter_map(|sibling| sibling.value.as_ref());
+        let name = key.key.as_bytes();
         let rows = values.flat_map(|value| self.bounds.matches(name, &value.bytes, value.content_type.as_deref()));
         rows.filter(|(position, _)| *position > self.after).collect()
     }
 
     /// Returns one of a key's rows as the client gets it.
-    pub(crate) fn to_result(&self, key: &RangeKey, row: &Row) -> RangeKey {
+    pub(crate) fn to_result(&self, key: &KeyView, row: &Row) -> KeyView {
         let term = Some(row.to_json());
         if self.returns_values {
-            return RangeKey { term, ..key.clone() };
+            return KeyView { term, ..key.clone() };
         }
-        RangeKey { view: KeyView { key: key.view.key.clone(), values: None, ..key.view }, context: None, term }
+        KeyView { key: key.key.clone(), values: None, context: None, term, ..*key }
     }
 }

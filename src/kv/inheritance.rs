@@ -4,7 +4,6 @@
 //! The Python and TypeScript clients follow the same rules.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use super::transaction::KeyOperation;
 use super::{Lifetime, SiblingView, Value, WriteRequest};
@@ -63,9 +62,4 @@ impl Inheritance {
     fn applies_with(&self, ttl: Lifetime) -> bool {
         self.has_value && ttl == Lifetime::UNSPECIFIED
     }
-}
-
-/// Returns the TTL that ends at `expires_at`, for a store that takes no fixed time.
-pub(crate) fn remaining(expires_at: Wall, now: Wall) -> Lifetime {
-    Lifetime::For(Duration::from_millis(expires_at.0.saturating_sub(now.0).max(1)))
 }

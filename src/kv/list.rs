@@ -1,6 +1,6 @@
 //! Paginated key listing.
 //!
-//! Keys are returned in byte order. If too few replicas of a partition respond, the page fails, unless it has
+//! Keys are returned in byte order, unless the range is reversed or queries an index. If too few replicas of a partition respond, the page fails, unless it has
 //! [`ListOptions::allow_gaps`]. A [`ListCursor`] holds only a position in key order, so it is valid on any node and
 //! across layout changes and restarts.
 
@@ -14,14 +14,17 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ETag, Error, Kv, ReplicaReport, SiblingView};
+use super::{ContextToken, ETag, Error, ErrorCode, ErrorReason, Kv, ReplicaReport, SiblingView, Value};
 use crate::protocol::quorum::Level;
-use crate::protocol::types::{Bucket, Key, Trace};
+use crate::protocol::types::{Bucket, Key, ListRange, PageSize, Trace};
 
 /// Maximum number of keys per page.
 pub(crate) const MAX_PAGE_KEYS: usize = 10_000;
 /// Size of keys and values, in bytes, at which a page is considered full.
 pub(crate) const LIST_BYTES: usize = 4 << 20;
+/// A page of up to this many keys of one group or index can end at [`SMALL_PAGE_BYTES`], so it needs no more memory than a read.
+pub(crate) const FEW_KEYS: usize = 100;
+pub(crate) const SMALL_PAGE_BYTES: usize = 256 << 10;
 /// Maximum prefix length in bytes, equal to the maximum key length.
 pub(crate) const MAX_PREFIX_BYTES: usize = 1024;
 /// Cursor format version.
@@ -33,11 +36,14 @@ const CHECKSUM_LEN: usize = 8;
 pub struct ListOptions {
     /// Key prefix to match. Empty matches all keys.
     pub prefix: Bytes,
+    /// The bounds, direction, secondary index or folders. A range within one group of a bucket with `group_by` reads only
+    /// that group's replicas, and has no gaps.
+    pub range: ListRange,
     /// Maximum keys per page, from 1 to 10,000. A page can be short or empty and still have a cursor.
     pub limit: usize,
     /// Cursor from the previous page, or `None` to start at the first key.
     pub cursor: Option<ListCursor>,
-    /// Whether to include the values of live siblings.
+    /// Whether to include the values of live siblings, and their contexts.
     pub values: bool,
     /// Read consistency level for each partition, by default `quorum`. The replicas' results are merged.
     pub r: Level,
@@ -53,6 +59,7 @@ impl Default for ListOptions {
     fn default() -> Self {
         Self {
             prefix: Bytes::new(),
+            range: ListRange::default(),
             limit: 1000,
             cursor: None,
             values: false,
@@ -77,9 +84,58 @@ impl ListOptions {
         Ok(())
     }
 
-    /// Returns the key after which the page starts, or empty bytes for the first page.
-    pub fn start_after(&self, bucket: &Bucket) -> Result<Bytes, Error> {
-        self.cursor.as_ref().map_or(Ok(Bytes::new()), |cursor| cursor.start_after(bucket, &self.prefix))
+    /// Validates the request, and returns the position after which its page starts.
+    pub(crate) fn resume_after(&self, bucket: &Bucket) -> Result<Bytes, Error> {
+        self.check()?;
+        self.range.check()?;
+        let key = self.cursor.as_ref().map(|cursor| cursor.start_after(bucket, &self.range.cursor_scope(&self.prefix)));
+        Ok(self.range.position_of(key.transpose()?.unwrap_or_default()))
+    }
+
+    /// Returns whether a page ends at [`SMALL_PAGE_BYTES`], given the bucket's `group_by`.
+    pub(crate) fn has_small_pages(&self, group_by: Option<char>) -> bool {
+        let group = || self.range.common_group(&self.prefix, group_by?.try_into().ok()?);
+        // The first page of a query may be large, because only a result of one page is exact.
+        let is_read = if self.range.index.is_some() { self.cursor.is_some() } else { group().is_some() };
+        self.range.page_size == PageSize::Small || self.limit <= FEW_KEYS && is_read
+    }
+}
+
+impl ListRange {
+    /// Validates the bounds and the delimiter.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        let refused = |detail: String| Err(Error::bad_parameter(detail));
+        for (name, bound) in
+            [("start", Some(&self.start)), ("end", self.end.as_ref()), ("delimiter", self.delimiter.as_ref())]
+        {
+            if let Some(bound) = bound.filter(|bound| bound.len() > MAX_PREFIX_BYTES) {
+                return refused(format!("{name} must be at most {MAX_PREFIX_BYTES} bytes, got {}", bound.len()));
+            }
+        }
+        if self.delimiter.as_ref().is_some_and(Bytes::is_empty) {
+            return refused("delimiter is empty; omit it to list all keys".to_owned());
+        }
+        if self.delimiter.is_some() && self.index.is_some() {
+            return refused("the rows of an index have no folders; remove delimiter or index".to_owned());
+        }
+
+        match &self.end {
+            Some(end) if *end < self.start => refused(format!(
+                "start \"{}\" is above end \"{}\"; start is the lower bound, also with reverse",
+                self.start.escape_ascii(),
+                end.escape_ascii()
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn cursor_after(&self, bucket: &Bucket, prefix: &[u8], position: Bytes) -> ListCursor {
+        ListCursor::after(bucket, &self.cursor_scope(prefix), &self.key_at(position))
+    }
+
+    /// Returns what a cursor is bound to. Used in the other direction, it would repeat the keys that it has passed.
+    pub(super) fn cursor_scope(&self, prefix: &[u8]) -> Vec<u8> {
+        [prefix, if self.reverse { b"\xFFreverse" } else { b"" }].concat()
     }
 }
 
@@ -158,6 +214,23 @@ pub struct KeyView {
     pub siblings: u32,
     /// Live siblings, newest first, if values were requested.
     pub values: Option<Vec<SiblingView>>,
+    /// The context with which a write replaces those values. A linearizable key has one only if a majority has confirmed
+    /// its version.
+    pub context: Option<ContextToken>,
+    /// In a query of a secondary index, the value of each indexed field.
+    pub term: Option<Vec<serde_json::Value>>,
+}
+
+impl KeyView {
+    /// Returns the bytes of the key, its values and its term.
+    pub(crate) fn bytes(&self) -> usize {
+        let term = self.term.iter().flatten().map(|field| field.as_str().map_or(size_of::<f64>(), str::len));
+        self.key.as_bytes().len() + self.value_bytes() + term.sum::<usize>()
+    }
+
+    pub(crate) fn value_bytes(&self) -> usize {
+        self.values.iter().flatten().filter_map(|sibling| Some(sibling.value.as_ref()?.bytes.len())).sum()
+    }
 }
 
 /// Partitions omitted from a listing because too few replicas responded.
@@ -204,14 +277,49 @@ impl GapsSeen {
 /// One page of a key listing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct KeyPage {
-    /// The keys, in byte order.
+    /// The keys, in the range's order.
     pub keys: Vec<KeyView>,
-    /// Cursor for the next page, or `None` on the last page.
+    /// With a [delimiter](ListRange::with_delimiter), the folders, in the same order. Each ends with the delimiter.
+    pub folders: Vec<Key>,
+    /// Cursor for the next page, or `None` on the last. A page can be short or empty and still have one.
     pub cursor: Option<ListCursor>,
-    /// With [`ListOptions::allow_gaps`], the partitions that could not be read. Their keys are missing from this page.
+    /// With [`ListOptions::allow_gaps`], the partitions that could not be read. A query or a range within one group
+    /// fails anyway.
     pub gaps: Vec<KeyGap>,
     /// Layout version used for the read.
     pub layout: u64,
+}
+
+impl KeyPage {
+    /// Fails if the page omits a partition.
+    pub(crate) fn without_gaps(self, bucket: &Bucket) -> Result<Self, Error> {
+        let Some(gap) = self.gaps.first() else { return Ok(self) };
+        Err(Error { replicas: gap.replicas.clone().into(), ..Error::incomplete_listing(bucket) })
+    }
+
+    /// Fails if the page omits a partition, unless `options` allow that.
+    pub(crate) fn check_gaps(self, bucket: &Bucket, options: &ListOptions) -> Result<Self, Error> {
+        if options.allow_gaps { Ok(self) } else { self.without_gaps(bucket) }
+    }
+}
+
+impl Error {
+    pub(crate) fn incomplete_listing(bucket: &Bucket) -> Self {
+        let detail = format!("too few replicas of {bucket} responded to list all its keys; retry");
+        Self::refused(ErrorCode::QuorumUnavailable, detail).with_reason(ErrorReason::IncompleteListing)
+    }
+}
+
+/// Some consecutive elements of a Redis hash, list, set or sorted set.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct ElementPage {
+    /// The elements, as a collection of the same type in JSON, with that type's content type.
+    pub value: Value,
+    /// The number of elements.
+    pub count: u64,
+    /// The cursor of the next page, or `None` on the last.
+    pub cursor: Option<String>,
 }
 
 /// Asynchronous iterator over the pages of a key listing.

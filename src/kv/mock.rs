@@ -11,13 +11,14 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use crate::datatypes::atomic::Register;
+use crate::kv::cache::{CacheOutcome, CacheStatus, Lease, LeaseUpdate};
 use crate::kv::expiry::{StoredExpiry, mark_request};
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::kv::{
-    BucketDefaults, BucketHandle, ChangeOptions, ChangePage, ContextToken, Counted, Error, ErrorCode, FloorToken,
-    HandleError, IndexKv, KeyGap, Kv, ListOptions, ListRange, Outcome, RangePage, ReadAnswer, ReadOptions, WriteAnswer,
-    WriteOptions, WriteRequest, check_write, etag_of, open_context, open_floor, payload_of, request_of,
-    requested_lifetime, views, writes_through_submit,
+    BucketChange, BucketDefaults, BucketHandle, ChangeOptions, ChangePage, Confirmation, ContextToken, Counted, Error,
+    ErrorCode, FloorToken, HandleError, IndexKv, KeyGap, KeyPage, Kv, ListOptions, Outcome, ReadAnswer, ReadOptions,
+    WatchKv, WriteAnswer, WriteOptions, WriteRequest, check_write, etag_of, open_context, open_floor, payload_of,
+    request_of, requested_lifetime, views,
 };
 use crate::platform::env::BoxFuture;
 use crate::protocol::causality::{
@@ -35,7 +36,6 @@ mod indexes;
 mod list;
 mod mergeable;
 mod transaction;
-
 
 /// Simulated replication factor.
 const N: u8 = 3;
@@ -208,18 +208,24 @@ impl MockKv {
     }
 
     fn read_from(&self, state: &mut State, id: &ObjectId, options: &ReadOptions) -> Result<ReadAnswer, Error> {
-        if state.buckets.kind(&id.bucket) == BucketKind::Linearizable {
+        let kind = state.buckets.kind(&id.bucket);
+        if kind == BucketKind::Linearizable {
             return state.read_register(id, options);
         }
+
         let id = &state.buckets.stored_id(id);
         let counted = read_quorum(options.r)?;
         let floor = self.floor(id, options.floor.as_ref())?;
         let whole = state.objects.get(id);
         let lags = |object: &&Object| counted.needed == 1 && object.context().covers_all(&floor);
         let object = state.lagging.get(id).filter(lags).or(whole).cloned().unwrap_or_default();
+
         let (context, floor) = super::mergeable::tokens_of(&self.keys, id, 0, &object);
+        let siblings = views(&object, state.wall);
+        let outcome = if siblings.is_empty() { CacheOutcome::Miss } else { CacheOutcome::Hit };
         Ok(ReadAnswer {
-            siblings: views(&object, state.wall),
+            siblings,
+            cache: (kind == BucketKind::Cache).then_some(CacheStatus::new(outcome)),
             context,
             floor,
             etag: (!object.is_empty()).then(|| etag_of(&object, state.wall)),
@@ -374,17 +380,12 @@ impl Kv for MockKv {
         Box::pin(async move { self.write(request) })
     }
 
-    writes_through_submit!();
+    fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
+        Box::pin(async move { list::page(self, &bucket, &options) })
+    }
 
-    crate::kv::lists_through_range!();
-
-    fn list_range(
-        &self,
-        bucket: Bucket,
-        range: ListRange,
-        options: ListOptions,
-    ) -> BoxFuture<'_, Result<RangePage, Error>> {
-        Box::pin(async move { list::page(self, &bucket, &range, &options) })
+    fn as_watch(&self) -> Option<&dyn WatchKv> {
+        None
     }
 
     fn as_indexes(&self) -> Option<&dyn IndexKv> {
@@ -403,29 +404,24 @@ impl Kv for MockKv {
         Box::pin(async move { self.state().buckets.defaults(&bucket, self.rules.reject_blind) })
     }
 
-    fn configure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
+    fn change_bucket(&self, bucket: Bucket, change: BucketChange) -> BoxFuture<'_, Result<Confirmation, Error>> {
         Box::pin(async move {
             let mut state = self.state();
+            let settings = match change {
+                BucketChange::Ensure(named) => super::ensure::merge(state.buckets.document(&bucket), &named)?.into(),
+                BucketChange::Replace(settings) => settings,
+            };
+
             let has_data = state.objects.keys().any(|id| id.bucket == bucket);
             state.buckets.configure(bucket.clone(), settings, has_data)?;
             state.resolve_siblings(&bucket);
-            Ok(())
+            Ok(Confirmation::Confirmed)
         })
     }
 
-    fn ensure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move {
-            let own = self.state().buckets.document(&bucket);
-            self.configure_bucket(bucket, super::ensure::merge(own, &settings)?.into()).await
-        })
-    }
-
-    fn ensure_and_confirm_bucket(
-        &self,
-        bucket: Bucket,
-        settings: serde_json::Value,
-    ) -> BoxFuture<'_, Result<super::Confirmation, Error>> {
-        Box::pin(async move { self.ensure_bucket(bucket, settings).await.map(|()| super::Confirmation::Confirmed) })
+    /// The mock grants no leases, so every caller that misses runs its own loader.
+    fn update_lease(&self, _: ObjectId, _: Lease, _: LeaseUpdate) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
     }
 }
 

@@ -11,10 +11,12 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::TryFutureExt as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::platform::env::BoxFuture;
+use self::cache::{CacheStatus, Lease, LeaseUpdate, OnMiss};
+use crate::platform::env::{BoxFuture, Env};
 use crate::protocol::causality::Dot;
 use crate::protocol::quorum::{Explain, Level};
 use crate::protocol::types::{Bucket, Digest, ObjectId, Trace, Wall};
@@ -28,13 +30,11 @@ mod changes;
 pub(crate) mod context_read;
 mod convert;
 pub(crate) mod defaults;
-mod elements;
 pub(crate) mod ensure;
 mod error;
 mod error_codec;
 pub(crate) mod expiry;
 pub(crate) mod folders;
-mod forward;
 mod handle;
 pub(crate) mod index;
 pub(crate) mod inheritance;
@@ -44,21 +44,19 @@ mod lifetime;
 mod list;
 pub(crate) mod mergeable;
 pub mod mock;
-pub(crate) mod moment;
 mod near_cache;
 #[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "only the Redis listener calls it"))]
 pub(crate) mod notifications;
-mod range;
 pub(crate) mod range_delete;
 mod reason;
 mod request;
-mod retry;
 mod session;
 pub(crate) mod streams;
 pub(crate) mod transaction;
 pub(crate) mod usage;
 mod watch;
 pub mod wire;
+mod wrapper;
 
 pub use crate::datatypes::atomic::{Condition, InvalidVersion, Version};
 pub use crate::protocol::causality::mergeable::Update;
@@ -74,21 +72,17 @@ pub(crate) use convert::{
     views_without_overwritten,
 };
 pub use defaults::BucketDefaults;
-pub use elements::ElementPage;
 pub use ensure::Confirmation;
 pub(crate) use error::InternalCause;
 pub use error::{Error, ErrorCode, ReplicaReport};
-pub(crate) use forward::{forward, lists_through_range, writes_through_submit};
 pub use handle::{BoxError, BucketHandle, Codec, Counter, HandleError, Json, LockGuard, Map, Set, Transaction};
 pub use handle::{KeyEntry, Scan, ScanEntry, ScanPage};
 pub use index::{BuildState, IndexKv, IndexProgress, IndexStatus};
 pub use lifetime::{LONGEST_TTL, Lifetime};
 pub(crate) use lifetime::{LifetimeError, millis};
-pub(crate) use list::{GapsSeen, LIST_BYTES, MAX_PAGE_KEYS, MAX_PREFIX_BYTES};
-pub use list::{KeyGap, KeyPage, KeyView, ListCursor, ListOptions, Pages};
+pub use list::{ElementPage, KeyGap, KeyPage, KeyView, ListCursor, ListOptions, Pages};
+pub(crate) use list::{FEW_KEYS, GapsSeen, LIST_BYTES, MAX_PAGE_KEYS, MAX_PREFIX_BYTES, SMALL_PAGE_BYTES};
 pub use near_cache::{NearCache, NearCacheStats};
-pub(crate) use range::{FEW_KEYS, SMALL_PAGE_BYTES};
-pub use range::{RangeKey, RangePage};
 pub use reason::ErrorReason;
 pub use request::{Patch, WriteRequest};
 pub use session::Session;
@@ -96,6 +90,7 @@ pub use streams::Watch;
 pub use transaction::{KeyOperation, KeyResult, TransactionAnswer, TransactionRequest};
 pub(crate) use watch::check_wait;
 pub use watch::{Invalidations, Until, WatchKv};
+pub use wrapper::KvWrapper;
 
 /// Opaque, authenticated token for an object's causal history, bound to its bucket and key.
 ///
@@ -162,6 +157,8 @@ pub struct ReadOptions {
     /// new. If the first R replicas are older, all owners are queried. Fails with [`ErrorCode::SessionUnmet`] if an
     /// owner that may have the state does not respond in time.
     pub floor: Option<FloorToken>,
+    /// Whether a miss in a cache bucket acquires the lease to load the key. It does not apply to batches and waits.
+    pub on_miss: OnMiss,
     /// Trace context, propagated to every participating node and included in its logs.
     pub trace: Option<Trace>,
 }
@@ -177,12 +174,13 @@ impl Default for ReadOptions {
             explain: false,
             sloppy: false,
             floor: None,
+            on_miss: OnMiss::Report,
             trace: None,
         }
     }
 }
 
-/// Options for [`Kv::put`] and [`Kv::delete`].
+/// The options that every write has.
 #[derive(Clone, PartialEq, Debug)]
 pub struct WriteOptions {
     /// Write consistency level (W).
@@ -289,6 +287,8 @@ pub struct ReadAnswer {
     pub etag: Option<ETag>,
     /// Replica counts for the read quorum.
     pub counted: Counted,
+    /// The way in which a cache bucket answered. `None` for any other bucket, and in the results of a client's batch or wait.
+    pub cache: Option<CacheStatus>,
     /// Per-replica trace, if requested.
     pub explain: Option<Explain>,
 }
@@ -317,145 +317,80 @@ pub struct WriteAnswer {
     pub explain: Option<Explain>,
 }
 
+/// A change of a bucket's settings, which are given in their JSON form.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum BucketChange {
+    /// Changes the given settings and keeps the others. A null resets a setting.
+    Ensure(serde_json::Value),
+    /// Replaces the settings, so that most omitted ones revert to their defaults.
+    Replace(serde_json::Value),
+}
+
 /// A quorum-replicated key-value store: an embedded node, or a client of a remote cluster.
+///
+/// A type that passes requests on to another store implements [`KvWrapper`] instead.
 pub trait Kv: Send + Sync {
     /// Reads an object.
     fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>>;
-    /// Stores a value.
-    fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>>;
-    /// Deletes an object by writing a tombstone.
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>>;
+
+    /// Puts, deletes or patches an object.
+    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>>;
+
     /// Returns one page of a bucket's keys. Use [`Pages`] to iterate over all pages.
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>>;
 
-    /// Like [`list`](Self::list), between bounds, in reverse, by a secondary index or with folders. Values come with
-    /// their contexts.
-    ///
-    /// A range within one group of a bucket with `group_by` reads only that group's replicas, and has no gaps.
-    ///
-    /// The default implementation serves only the default range, without contexts.
-    fn list_range(
-        &self,
-        bucket: Bucket,
-        range: ListRange,
-        options: ListOptions,
-    ) -> BoxFuture<'_, Result<RangePage, Error>> {
-        Box::pin(async move {
-            if !range.is_plain() {
-                let detail = format!("cannot list a range of {bucket}: this Kv implementation lacks list_range");
-                return Err(Error::refused(ErrorCode::NotYet, detail));
-            }
-            self.list(bucket, options).await.map(RangePage::from)
-        })
-    }
-
-    /// Returns the operations specific to cache buckets, if supported.
-    #[doc(hidden)]
-    fn as_cache(&self) -> Option<&dyn cache::CacheKv> {
-        None
-    }
-
-    /// Returns the operations that wait for changes, if supported. They bypass sessions and near caches.
-    fn as_watch(&self) -> Option<&dyn WatchKv> {
-        None
-    }
-
-    /// Returns the management of secondary indexes, if supported.
-    fn as_indexes(&self) -> Option<&dyn IndexKv> {
-        None
-    }
-
-    /// Puts or deletes with any options, including those that [`WriteOptions`] lacks.
-    ///
-    /// The default implementation calls the other write methods, and rejects options that they cannot express. A
-    /// wrapper should override it and pass the request on.
-    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        request.send_by_parts(self)
-    }
-
-    /// Stores a value that expires at a fixed time, like [`WriteRequest::with_expiry`]. The default implementation
-    /// rejects the request.
-    fn put_until(
-        &self,
-        id: ObjectId,
-        value: Value,
-        expires_at: Wall,
-        options: WriteOptions,
-    ) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        let _ = (id, value, expires_at, options);
-        let detail = "this Kv implementation does not support expires_at; use ttl";
-        Box::pin(async move { Err(Error::bad_parameter(detail)) })
-    }
+    /// Runs a transaction on the keys of a linearizable bucket.
+    fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>>;
 
     /// Returns one page of a bucket's change feed, waiting up to [`ChangeOptions::wait`] if there is no change yet.
     ///
-    /// Fails with [`ErrorReason::CursorExpired`] if changes after the cursor can no longer be delivered. The default
-    /// implementation rejects the request.
-    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
-        let _ = options;
-        let detail = format!("cannot follow bucket {bucket}: this Kv implementation has no change feed");
-        Box::pin(async { Err(Error::refused(ErrorCode::NotYet, detail)) })
+    /// Fails with [`ErrorReason::CursorExpired`] if changes after the cursor can no longer be delivered.
+    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>>;
+
+    /// Returns a bucket's request defaults.
+    fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>>;
+
+    /// Creates a bucket or changes its settings, and returns whether a majority of the members has confirmed them.
+    fn change_bucket(&self, bucket: Bucket, change: BucketChange) -> BoxFuture<'_, Result<Confirmation, Error>>;
+
+    /// Renews or ends a lease that a read with [`OnMiss::Lease`] has got. Has no effect if it has lapsed or was revoked.
+    fn update_lease(&self, id: ObjectId, lease: Lease, update: LeaseUpdate) -> BoxFuture<'static, Result<(), Error>>;
+
+    /// Returns the operations that wait for changes, if the store has them. They bypass sessions and near caches.
+    fn as_watch(&self) -> Option<&dyn WatchKv>;
+
+    /// Returns the management of secondary indexes, if the store has them.
+    fn as_indexes(&self) -> Option<&dyn IndexKv>;
+
+    /// [Submits](Self::submit) a put.
+    fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        self.submit(WriteRequest::put(id, value).with_options(options))
     }
 
-    /// Runs a transaction on the keys of a linearizable bucket. The default implementation rejects the request.
-    fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
-        let detail = format!("cannot change bucket {}: this Kv implementation has no transactions", request.bucket);
-        Box::pin(async { Err(Error::refused(ErrorCode::NotYet, detail)) })
+    /// [Submits](Self::submit) a delete, which writes a tombstone.
+    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        self.submit(WriteRequest::delete(id).with_options(options))
     }
 
-    /// Reads a page of the Redis collection under a key of a linearizable bucket, starting at the cursor of an earlier page.
-    /// The pages have every element that is present throughout. If the key has no collection, it fails with
-    /// [`ErrorCode::PreconditionFailed`]. The default implementation rejects the request.
-    fn elements(
-        &self,
-        id: ObjectId,
-        cursor: Option<String>,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<ElementPage, Error>> {
-        let _ = (cursor, timeout);
-        Box::pin(async move { Err(elements::unsupported(&id)) })
-    }
-
-    /// Adds the elements of an [`ElementPage`] to an existing collection of their type. A list must have `offset` elements,
-    /// so that a retry adds them once. The default implementation rejects the request.
-    fn append_elements(
-        &self,
-        id: ObjectId,
-        value: Value,
-        offset: u64,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<(), Error>> {
-        let _ = (value, offset, timeout);
-        Box::pin(async move { Err(elements::unsupported(&id)) })
-    }
-
-    /// Returns a bucket's request defaults. The default implementation reports quorum reads and writes.
-    fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
-        let _ = (bucket, timeout);
-        Box::pin(async { Ok(BucketDefaults::default()) })
-    }
-
-    /// Replaces a bucket's settings, given in their JSON form. The default implementation rejects the request.
-    fn configure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
-        let _ = settings;
-        let detail = format!("cannot configure bucket {bucket}: this Kv implementation has no bucket settings");
-        Box::pin(async { Err(Error::refused(ErrorCode::NotYet, detail)) })
-    }
-
-    /// Changes only the given settings of a bucket. The default implementation rejects the request.
+    /// Applies [`BucketChange::Ensure`], and logs a warning if the settings are unconfirmed.
     fn ensure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
-        let _ = settings;
-        let detail = format!("cannot change settings of bucket {bucket}: this Kv implementation lacks ensure_bucket");
-        Box::pin(async { Err(Error::refused(ErrorCode::NotYet, detail)) })
+        Box::pin(self.change_bucket(bucket.clone(), BucketChange::Ensure(settings)).map_ok(move |got| got.log(&bucket)))
     }
 
-    /// Like [`ensure_bucket`](Self::ensure_bucket), and returns whether a majority of the members has confirmed the
-    /// settings. The default implementation never confirms them.
-    fn ensure_and_confirm_bucket(
-        &self,
-        bucket: Bucket,
-        settings: serde_json::Value,
-    ) -> BoxFuture<'_, Result<Confirmation, Error>> {
-        Box::pin(async move { self.ensure_bucket(bucket, settings).await.map(|()| Confirmation::Unconfirmed) })
+    /// Applies [`BucketChange::Replace`].
+    fn configure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.change_bucket(bucket, BucketChange::Replace(settings)).map_ok(drop))
+    }
+
+    /// Returns a cache bucket's fresh value from this process's memory, without allocating. On `None`, use `get`.
+    #[doc(hidden)]
+    fn local_hit(&self, _bucket: &Bucket, _key: &[u8]) -> Option<Bytes> {
+        None
+    }
+
+    /// Returns the clock, entropy and tasks with which a handle waits, backs off and renews leases.
+    #[doc(hidden)]
+    fn environment(&self) -> Env {
+        Env::real()
     }
 }

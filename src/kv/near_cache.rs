@@ -19,14 +19,13 @@ use quick_cache::sync::{Cache, EntryAction, EntryResult};
 use quick_cache::{Equivalent, OptionsBuilder, Weighter};
 
 use super::admin::LARGEST_OBJECT;
-use super::cache::is_outage;
-use super::moment::Moment;
+use super::cache::{OnMiss, is_outage};
 use super::{
-    Error, ErrorCode, FloorToken, Kv, ReadAnswer, ReadOptions, Session, SiblingView, Value, WriteAnswer, WriteRequest,
-    forward, writes_through_submit,
+    Error, ErrorCode, FloorToken, Kv, KvWrapper, ReadAnswer, ReadOptions, Session, SiblingView, WriteAnswer,
+    WriteRequest,
 };
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
-use crate::platform::env::{BoxFuture, Clock, SystemClock};
+use crate::platform::env::{BoxFuture, Clock, Moment, SystemClock};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Bucket, ObjectId};
 use subscriptions::{Checkpoint, Subscriptions};
@@ -304,48 +303,37 @@ impl NearCache {
     }
 }
 
-/// A read bypasses the cache if it needs several replicas or sets `repair` or `explain`.
-#[deny(clippy::missing_trait_methods)]
-impl Kv for NearCache {
-    fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
-        if is_single_replica(options.r) && options.repair.is_none() && !options.explain {
+/// A read bypasses the cache if it needs several replicas, asks for a lease, or sets `repair` or `explain`. A hit repeats the
+/// cache status of the read that fetched it.
+impl KvWrapper for NearCache {
+    fn wrapped(&self) -> &(impl Kv + ?Sized) {
+        &self.0.source
+    }
+
+    fn wrap_get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
+        if options.on_miss == OnMiss::Lease {
+            // A lease belongs to one caller, so its response must not be shared.
+            self.0.source.get(id, options)
+        } else if is_single_replica(options.r) && options.repair.is_none() && !options.explain {
             Box::pin(self.read(id, options))
         } else {
             Box::pin(self.read_uncached(id, options))
         }
     }
 
-    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+    fn wrap_submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         Box::pin(async move {
             let _invalidation = self.invalidate_on_drop(request.id.clone());
             self.with_valid_token(&request.id, || self.0.source.submit(request.clone())).await
         })
     }
 
-    writes_through_submit!();
-
-    fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
+    fn wrap_transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
         Box::pin(async move {
             let _invalidations: Vec<_> = request.written().map(|id| self.invalidate_on_drop(id)).collect();
             self.0.source.transact(request).await
         })
     }
-
-    fn append_elements(
-        &self,
-        id: ObjectId,
-        value: Value,
-        offset: u64,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move {
-            let _invalidation = self.invalidate_on_drop(id.clone());
-            self.0.source.append_elements(id, value, offset, timeout).await
-        })
-    }
-
-    forward!([this => this.0.source] list, list_range, changes, elements, ensure_and_confirm_bucket);
-    forward!([this => this.0.source] bucket_defaults, configure_bucket, ensure_bucket, as_cache, as_watch, as_indexes);
 }
 
 impl fmt::Debug for NearCache {

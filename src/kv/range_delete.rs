@@ -13,8 +13,8 @@ use bytes::Bytes;
 use super::near_cache::is_single_replica;
 use super::streams::clock_of;
 use super::{
-    BucketDefaults, ContextToken, Error, ErrorCode, ErrorReason, KeyView, Kv, ListCursor, ListOptions, ListRange,
-    Outcome, RangeKey, RangePage, ReadOptions, RepairMode, WriteOptions,
+    BucketDefaults, ContextToken, Error, ErrorCode, ErrorReason, KeyPage, KeyView, Kv, ListCursor, ListOptions,
+    Outcome, ReadOptions, RepairMode, WriteOptions,
 };
 use crate::platform::env::join::join_all;
 use crate::platform::env::{BoxFuture, Clock};
@@ -34,7 +34,6 @@ pub(crate) struct RangeDelete<'a> {
     kv: &'a dyn Kv,
     clock: Arc<dyn Clock>,
     bucket: Bucket,
-    range: ListRange,
     listing: ListOptions,
     /// A second level at which each page is listed and each key is read.
     other_level: Option<Level>,
@@ -59,12 +58,11 @@ impl<'a> RangeDelete<'a> {
     pub(crate) fn new(
         kv: &'a dyn Kv,
         bucket: Bucket,
-        range: ListRange,
-        listing: ListOptions,
+        mut listing: ListOptions,
         defaults: BucketDefaults,
     ) -> Result<Self, Error> {
-        let has_start = !matches!(*range.start, [] | [0]);
-        let has_end = range.end.iter().flatten().any(|byte| *byte < u8::MAX);
+        let has_start = !matches!(*listing.range.start, [] | [0]);
+        let has_end = listing.range.end.iter().flatten().any(|byte| *byte < u8::MAX);
         if listing.prefix.is_empty() && !has_start && !has_end {
             let detail = format!(
                 "a delete needs a prefix, start or end that leaves some keys out; to delete every key, run `quorate \
@@ -72,14 +70,15 @@ impl<'a> RangeDelete<'a> {
             );
             return Err(Error::bad_parameter(detail));
         }
+
+        // An earlier attempt may have left tombstones on too few replicas.
+        listing.range.repairs_deletes = true;
         let (r, other_level) = listing_levels(listing.r, &defaults);
         let write = WriteOptions { w: defaults.w, sloppy: defaults.sloppy, ..WriteOptions::default() };
         Ok(Self {
             kv,
             clock: clock_of(kv),
             bucket,
-            // An earlier attempt may have left tombstones on too few replicas.
-            range: ListRange { repairs_deletes: true, ..range },
             listing: ListOptions { r, ..listing },
             other_level,
             is_linearizable: defaults.max_clock_drift.is_some(),
@@ -119,14 +118,14 @@ impl<'a> RangeDelete<'a> {
     }
 
     async fn delete_page(&mut self) -> Result<Option<ListCursor>, Error> {
-        let RangePage { keys, cursor, .. } = self.list().await?;
+        let KeyPage { keys, cursor, .. } = self.list().await?;
         let (first, others) = keys.split_at(keys.len().min(1));
         let mut done = 0;
         // The first key goes alone, because no cursor can stand before it.
         for group in once(first).chain(others.chunks(self.concurrency)) {
             // The listing has paid for that key, so a page makes progress under any `max_rate`.
             let metering = if done == 0 { Metering::Admitted } else { Metering::New };
-            let results = join_all(group.iter().map(|key| self.delete_key(&key.view, metering))).await;
+            let results = join_all(group.iter().map(|key| self.delete_key(key, metering))).await;
             self.deleted += results.iter().filter(|result| matches!(result, Ok(true))).count() as u64;
             done += results.iter().take_while(|result| result.is_ok()).count();
             let errors = results.into_iter().filter_map(Result::err);
@@ -143,15 +142,15 @@ impl<'a> RangeDelete<'a> {
         Ok(Some(self.cursor_after(&keys[done - 1])))
     }
 
-    fn position_of(&self, key: &RangeKey) -> Bytes {
-        self.range.position_of(key.view.key.as_bytes().clone())
+    fn position_of(&self, key: &KeyView) -> Bytes {
+        self.listing.range.position_of(key.key.as_bytes().clone())
     }
 
-    fn cursor_after(&self, key: &RangeKey) -> ListCursor {
-        self.range.cursor_after(&self.bucket, &self.listing.prefix, self.position_of(key))
+    fn cursor_after(&self, key: &KeyView) -> ListCursor {
+        self.listing.range.cursor_after(&self.bucket, &self.listing.prefix, self.position_of(key))
     }
 
-    async fn list(&self) -> Result<RangePage, Error> {
+    async fn list(&self) -> Result<KeyPage, Error> {
         let page = self.list_at(self.listing.r, Metering::New).await?;
         match self.other_level {
             Some(level) => self.merge(page, self.list_at(level, Metering::Admitted).await?),
@@ -159,23 +158,23 @@ impl<'a> RangeDelete<'a> {
         }
     }
 
-    async fn list_at(&self, r: Level, metering: Metering) -> Result<RangePage, Error> {
+    async fn list_at(&self, r: Level, metering: Metering) -> Result<KeyPage, Error> {
         let list = |left| {
             let timeout = if self.deadline.is_some() { left / 2 } else { left };
             let options = ListOptions { r, timeout, ..self.listing.clone() };
-            self.kv.list_range(self.bucket.clone(), self.range.clone(), options)
+            self.kv.list(self.bucket.clone(), options)
         };
         self.send(metering, list).await.map_err(not_applied)?.without_gaps(&self.bucket)
     }
 
     /// Returns the keys of either page, as far as both pages reach and the limit allows.
-    pub(crate) fn merge(&self, mut page: RangePage, other: RangePage) -> Result<RangePage, Error> {
+    pub(crate) fn merge(&self, mut page: KeyPage, other: KeyPage) -> Result<KeyPage, Error> {
         let mut keys: BTreeMap<_, _> =
             page.keys.drain(..).chain(other.keys).map(|key| (self.position_of(&key), key)).collect_map();
         let mut ends = BTreeMap::new();
         for cursor in page.cursor.take().into_iter().chain(other.cursor) {
             let next = ListOptions { cursor: Some(cursor.clone()), ..self.listing.clone() };
-            ends.insert(self.range.resume_after(&self.bucket, &next)?, cursor);
+            ends.insert(next.resume_after(&self.bucket)?, cursor);
         }
         if let Some((end, cursor)) = ends.pop_first() {
             keys.retain(|position, _| *position <= end);
@@ -320,11 +319,11 @@ mod tests {
         for name in ["1", "2", "3", "4", "5"] {
             kv.open_bucket("b").unwrap().put(name, "v").await.unwrap();
         }
-        let range = ListRange::default().with_start("1");
-        let all = kv.list_range(bucket.clone(), range.clone(), ListOptions::default()).await.unwrap();
-        let listing = ListOptions { limit: 3, ..ListOptions::default() };
-        let deletion = RangeDelete::new(&*kv, bucket, range, listing, BucketDefaults::default()).unwrap();
-        let page = |keys: &[usize], end: Option<usize>| RangePage {
+        let listing = ListOptions { range: crate::kv::ListRange::default().with_start("1"), ..ListOptions::default() };
+        let all = kv.list(bucket.clone(), listing.clone()).await.unwrap();
+        let listing = ListOptions { limit: 3, ..listing };
+        let deletion = RangeDelete::new(&*kv, bucket, listing, BucketDefaults::default()).unwrap();
+        let page = |keys: &[usize], end: Option<usize>| KeyPage {
             keys: keys.iter().map(|at| all.keys[*at].clone()).collect(),
             cursor: end.map(|at| deletion.cursor_after(&all.keys[at])),
             ..all.clone()

@@ -6,12 +6,8 @@
 use std::time::Duration;
 
 use super::admin::{BucketRules, LARGEST_MERGED_OBJECT, LARGEST_OBJECT};
-use super::context_read::uncached;
-use super::{
-    Condition, Error, ErrorReason, Kv, Lifetime, ReadOptions, Update, Value, WriteAnswer, WriteOptions, check_expiry,
-};
-use crate::platform::env::BoxFuture;
-use crate::protocol::causality::{BlindWrites, ExpiryChange};
+use super::{Condition, Error, Update, Value, WriteOptions, check_expiry};
+use crate::protocol::causality::BlindWrites;
 use crate::protocol::types::retry::AttemptLookup;
 use crate::protocol::types::{ObjectId, Wall};
 
@@ -43,7 +39,7 @@ impl From<Patch> for Update {
     }
 }
 
-/// A put, delete or patch with all its options, for [`Kv::submit`].
+/// A put, delete or patch with all its options, for [`Kv::submit`](super::Kv::submit).
 ///
 /// ```
 /// use quorate::options::WriteRequest;
@@ -181,7 +177,8 @@ impl WriteRequest {
     }
 
     /// Marks the write as the repeat of one that began `age` ago, had the same idempotency key and an unknown outcome.
-    /// If its key cannot remember that far back, it fails with [`ErrorReason::RetryTooOld`] instead of applying twice.
+    /// If its key cannot remember that far back, it fails with [`RetryTooOld`](super::ErrorReason::RetryTooOld)
+    /// instead of applying twice.
     #[must_use]
     pub fn with_retry_age(self, age: Duration) -> Self {
         Self { retry_age: Some(age), ..self }
@@ -224,61 +221,9 @@ impl WriteRequest {
     pub(crate) fn check(&self, now: impl FnOnce() -> Wall) -> Result<(), Error> {
         self.check_fields()?;
         match self.expires_at {
-            Some(_) if self.is_delete() => Err(expiring_delete()),
+            Some(_) if self.is_delete() => Err(Error::bad_parameter("a delete cannot expire; omit expires_at")),
             Some(expires_at) => check_expiry(expires_at, self.options.ttl, now()),
             None => Ok(()),
         }
     }
-
-    /// Sends the request through the basic methods of a [`Kv`]. An option that they cannot express must be rejected
-    /// here, never dropped. The age of a retry and the required role are exceptions, because clients add them by themselves,
-    /// as is the lookup. An update gets the expiry that it has read.
-    pub(super) fn send_by_parts<K: Kv + ?Sized>(self, kv: &K) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        if self.is_atomic() || self.expiry_change() != ExpiryChange::Replace {
-            let detail =
-                "this Kv implementation supports no conditions, patches or keep_ttl; it must implement `submit`";
-            let error = Error::bad_parameter(detail).with_reason(ErrorReason::NotLinearizable);
-            return Box::pin(async move { Err(error) });
-        }
-        if self.overwrites {
-            return Box::pin(self.overwrite_by_parts(kv));
-        }
-
-        let Self {
-            id,
-            value,
-            mut options,
-            expires_at,
-            condition: _,
-            patch: _,
-            keep_ttl: _,
-            lookup: _,
-            inherits_expiry,
-            overwrites: _,
-            retry_age: _,
-            ignores_limits: _,
-            requires_cache: _,
-        } = self;
-        if inherits_expiry && expires_at.is_none() {
-            options.ttl = Lifetime::Forever;
-        }
-        match (value, expires_at) {
-            (Some(value), None) => kv.put(id, value, options),
-            (Some(value), Some(expires_at)) => kv.put_until(id, value, expires_at, options),
-            (None, None) => kv.delete(id, options),
-            (None, Some(_)) => Box::pin(async { Err(expiring_delete()) }),
-        }
-    }
-
-    /// Replaces what a read at the write's level sees.
-    async fn overwrite_by_parts<K: Kv + ?Sized>(mut self, kv: &K) -> Result<WriteAnswer, Error> {
-        let WriteOptions { w, timeout, ref floor, .. } = self.options;
-        let read = uncached(w, ReadOptions { timeout, floor: floor.clone(), ..ReadOptions::default() });
-        self.options.context = Some(kv.get(self.id.clone(), read).await?.context);
-        Self { overwrites: false, ..self }.send_by_parts(kv).await
-    }
-}
-
-fn expiring_delete() -> Error {
-    Error::bad_parameter("a delete cannot expire; omit expires_at")
 }

@@ -38,13 +38,12 @@ use std::fmt;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use super::cache::{CacheKv, CacheOutcome, CacheRead, Lease, LeaseUpdate, OnMiss};
+use super::cache::{CacheOutcome, OnMiss};
 use super::{
-    ContextToken, ElementPage, Error, ErrorCode, FloorToken, Kv, ReadAnswer, ReadOptions, Value, WriteAnswer,
-    WriteRequest, forward, writes_through_submit,
+    ContextToken, Error, ErrorCode, FloorToken, Kv, KvWrapper, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest,
 };
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
-use crate::platform::env::{BoxFuture, Clock, Env, SystemClock};
+use crate::platform::env::{BoxFuture, Clock, SystemClock};
 use crate::protocol::types::ObjectId;
 use crate::protocol::types::sync::Mutex;
 
@@ -211,50 +210,40 @@ impl<K: Kv> Session<K> {
         }
     }
 
-    /// Reads with the session's floor, through `cache` if one is given.
-    async fn read_with(
-        &self,
-        cache: Option<&dyn CacheKv>,
-        id: ObjectId,
-        mut options: ReadOptions,
-        on_miss: OnMiss,
-    ) -> Result<CacheRead, Error> {
+    /// Reads with the session's floor.
+    async fn read(&self, id: ObjectId, mut options: ReadOptions) -> Result<ReadAnswer, Error> {
         let entry = self.entry(&id);
         let mut tokens = self.lock_entry(&entry, &mut options.timeout, ErrorCode::ReadTimeout).await?;
         options.floor = tokens.floor_with(options.floor);
-        let read = match cache {
-            Some(cache) => cache.read_or(id, options, on_miss).await?,
-            None => self.kv.get(id, options).await?.into(),
-        };
-        self.record_read(&mut tokens, &read.answer);
-        Ok(read)
+
+        let answer = self.kv.get(id, options).await?;
+        self.record_read(&mut tokens, &answer);
+        Ok(answer)
     }
 
     /// Reads or waits for another caller's load. The wait leaves the key unlocked, because the session's other
     /// operations would time out behind a slow loader.
-    async fn read_or_lease(
-        &self,
-        cache: &dyn CacheKv,
-        id: ObjectId,
-        mut options: ReadOptions,
-    ) -> Result<CacheRead, Error> {
+    async fn read_or_lease(&self, id: ObjectId, mut options: ReadOptions) -> Result<ReadAnswer, Error> {
         let entry = self.entry(&id);
         let tokens = self.lock_entry(&entry, &mut options.timeout, ErrorCode::ReadTimeout).await?;
         let before = tokens.floor.clone();
         let floor = tokens.floor_with(options.floor.clone());
         drop(tokens);
-        let read = cache.read_or(id.clone(), ReadOptions { floor, ..options.clone() }, OnMiss::Lease).await?;
-        if read.lease.is_some() || read.status.is_some_and(|status| status.outcome == CacheOutcome::Pending) {
-            return Ok(read);
+
+        let answer = self.kv.get(id.clone(), ReadOptions { floor, ..options.clone() }).await?;
+        if answer.cache.is_some_and(|status| status.lease.is_some() || status.outcome == CacheOutcome::Pending) {
+            return Ok(answer);
         }
+
         let mut tokens = self.lock_entry(&entry, &mut options.timeout, ErrorCode::ReadTimeout).await?;
-        if tokens.floor == before || tokens.floor.as_ref() == Some(&read.answer.floor) {
-            self.record_read(&mut tokens, &read.answer);
-            return Ok(read);
+        if tokens.floor == before || tokens.floor.as_ref() == Some(&answer.floor) {
+            self.record_read(&mut tokens, &answer);
+            return Ok(answer);
         }
+
         // The session has seen another state meanwhile, which may be newer than this response.
         drop(tokens);
-        self.read_with(Some(cache), id, options, OnMiss::Lease).await
+        self.read(id, options).await
     }
 
     fn record_read(&self, tokens: &mut SessionTokens, answer: &ReadAnswer) {
@@ -293,23 +282,23 @@ impl<K: Kv> Session<K> {
 
 /// A floor in the options is combined with the session's. A context in the options replaces the session's.
 /// Listings and queries have no session guarantees: a page may omit keys this session has seen.
-#[deny(clippy::missing_trait_methods)]
-impl<K: Kv> Kv for Session<K> {
-    fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
-        Box::pin(async move { Ok(self.read_with(None, id, options, OnMiss::Report).await?.answer) })
+impl<K: Kv> KvWrapper for Session<K> {
+    fn wrapped(&self) -> &(impl Kv + ?Sized) {
+        &self.kv
     }
 
-    fn as_cache(&self) -> Option<&dyn CacheKv> {
-        self.kv.as_cache().and(Some(self))
+    fn wrap_get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
+        match options.on_miss {
+            OnMiss::Report => Box::pin(self.read(id, options)),
+            OnMiss::Lease => Box::pin(self.read_or_lease(id, options)),
+        }
     }
 
-    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+    fn wrap_submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         Box::pin(self.write(request))
     }
 
-    writes_through_submit!();
-
-    fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
+    fn wrap_transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
         Box::pin(async move {
             let keys =
                 request.conditions.iter().map(|(key, _)| key).chain(request.operations.iter().map(|(key, _)| key));
@@ -320,57 +309,6 @@ impl<K: Kv> Kv for Session<K> {
             }
             Ok(answer)
         })
-    }
-
-    fn elements(
-        &self,
-        id: ObjectId,
-        cursor: Option<String>,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<ElementPage, Error>> {
-        Box::pin(async move {
-            let page = self.kv.elements(id.clone(), cursor, timeout).await?;
-            self.demand_latest(&id).await;
-            Ok(page)
-        })
-    }
-
-    fn append_elements(
-        &self,
-        id: ObjectId,
-        value: Value,
-        offset: u64,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move {
-            self.kv.append_elements(id.clone(), value, offset, timeout).await?;
-            self.demand_latest(&id).await;
-            Ok(())
-        })
-    }
-
-    forward!([this => this.kv] list, list_range, changes);
-    forward!([this => this.kv] bucket_defaults, configure_bucket, ensure_bucket, ensure_and_confirm_bucket);
-    forward!([this => this.kv] as_watch, as_indexes);
-}
-
-impl<K: Kv> CacheKv for Session<K> {
-    fn read_or(&self, id: ObjectId, options: ReadOptions, on_miss: OnMiss) -> BoxFuture<'_, Result<CacheRead, Error>> {
-        match self.kv.as_cache() {
-            Some(cache) if on_miss == OnMiss::Lease => Box::pin(self.read_or_lease(cache, id, options)),
-            cache => Box::pin(self.read_with(cache, id, options, on_miss)),
-        }
-    }
-
-    fn update_lease(&self, id: ObjectId, lease: Lease, update: LeaseUpdate) -> BoxFuture<'static, Result<(), Error>> {
-        match self.kv.as_cache() {
-            Some(cache) => cache.update_lease(id, lease, update),
-            None => Box::pin(async { Ok(()) }),
-        }
-    }
-
-    fn lease_env(&self) -> &Env {
-        self.kv.as_cache().expect("`as_cache` returns the session only if its store supports caches").lease_env()
     }
 }
 

@@ -8,8 +8,12 @@ use tokio::sync::oneshot;
 
 use super::workload::Nodes;
 use crate::kv::batch::{BatchItem, BatchResult, BatchSlots, run_items_with};
-use crate::kv::{Error, ErrorCode, KeyPage, Kv, ListOptions, Outcome, ReadAnswer, ReadOptions};
-use crate::kv::{Value, WriteAnswer, WriteOptions, WriteRequest};
+use crate::kv::cache::{Lease, LeaseUpdate};
+use crate::kv::{
+    BucketChange, BucketDefaults, ChangeOptions, ChangePage, Confirmation, Error, ErrorCode, IndexKv, KeyPage, Kv,
+    ListOptions, Outcome, ReadAnswer, ReadOptions, TransactionAnswer, TransactionRequest, WatchKv, WriteAnswer,
+    WriteRequest,
+};
 use crate::platform::env::{BoxFuture, Clock};
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, ObjectId};
@@ -84,14 +88,6 @@ impl Kv for Batcher {
         })
     }
 
-    fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        self.submit(WriteRequest::put(id, value).with_options(options))
-    }
-
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        self.submit(WriteRequest::delete(id).with_options(options))
-    }
-
     fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         Box::pin(async move {
             match self.send(BatchItem::Write(request)).await? {
@@ -103,5 +99,34 @@ impl Kv for Batcher {
 
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
         Box::pin(async move { self.connect()?.list(bucket, options).await })
+    }
+
+    fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
+        Box::pin(async move { self.connect()?.transact(request).await })
+    }
+
+    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
+        Box::pin(async move { self.connect()?.changes(bucket, options).await })
+    }
+
+    fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
+        Box::pin(async move { self.connect()?.bucket_defaults(bucket, timeout).await })
+    }
+
+    fn change_bucket(&self, bucket: Bucket, change: BucketChange) -> BoxFuture<'_, Result<Confirmation, Error>> {
+        Box::pin(async move { self.connect()?.change_bucket(bucket, change).await })
+    }
+
+    fn update_lease(&self, id: ObjectId, lease: Lease, update: LeaseUpdate) -> BoxFuture<'static, Result<(), Error>> {
+        let kv = self.connect();
+        Box::pin(async move { kv?.update_lease(id, lease, update).await })
+    }
+
+    fn as_watch(&self) -> Option<&dyn WatchKv> {
+        None
+    }
+
+    fn as_indexes(&self) -> Option<&dyn IndexKv> {
+        None
     }
 }

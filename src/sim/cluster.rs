@@ -25,8 +25,12 @@ use super::workload::{Decode, Nodes};
 use crate::dynamo::cluster::JoinState;
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::{self, Audit};
-use crate::kv::cache::CacheKv;
-use crate::kv::{ContextToken, FloorToken, Kv, WatchKv, forward};
+use crate::kv::cache::{Lease, LeaseUpdate};
+use crate::kv::{
+    BucketChange, BucketDefaults, ChangeOptions, ChangePage, Confirmation, ContextToken, Error, FloorToken, IndexKv,
+    KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions, TransactionAnswer, TransactionRequest, WatchKv, WriteAnswer,
+    WriteRequest,
+};
 use crate::node::{Builder, ClusterConfig, Config, Node, NodeConfig, NodeOptions, StartError, StopError};
 use crate::platform::env::{Blocking, BoxFuture, Buggify, Clock, Entropy, Env, Tasks};
 use crate::platform::storage::memory::DiskImage;
@@ -36,7 +40,7 @@ use crate::protocol::causality::{MAX_CONTEXT_LEN, TokenKeys, TokenKind, VersionV
 use crate::protocol::ring::Grid;
 use crate::protocol::ring::bootstrap::FoundingRule;
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Incarnation, ObjectId, whole_micros};
+use crate::protocol::types::{Bucket, Incarnation, ObjectId, whole_micros};
 
 /// Secret shared by all simulated clusters. [`TokenDecoder`] uses it to decode tokens.
 pub const SECRET: &[u8] = b"the secret of simulated clusters";
@@ -717,30 +721,56 @@ struct ClientLink {
 }
 
 impl ClientLink {
-    async fn with_latency<T>(&self, what: BoxFuture<'_, T>) -> T {
-        self.clock.sleep(CLIENT_LATENCY).await;
-        let answer = what.await;
-        self.clock.sleep(CLIENT_LATENCY).await;
-        answer
+    fn with_latency<'a, T: Send + 'a>(&self, request: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
+        let clock = Arc::clone(&self.clock);
+        Box::pin(async move {
+            clock.sleep(CLIENT_LATENCY).await;
+            let answer = request.await;
+            clock.sleep(CLIENT_LATENCY).await;
+            answer
+        })
     }
 }
 
-#[deny(clippy::missing_trait_methods)]
 impl Kv for ClientLink {
-    forward!([this => this.kv, with_latency] get, put, put_until, delete, submit, list, list_range, changes, transact);
-    forward!([this => this.kv, with_latency] elements, append_elements, bucket_defaults, configure_bucket, ensure_bucket);
-    forward!([this => this.kv, with_latency] ensure_and_confirm_bucket);
-
-    // Calls through these three would have no latency, and would not wait while the process is paused.
-    fn as_cache(&self) -> Option<&dyn CacheKv> {
-        None
+    fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
+        self.with_latency(self.kv.get(id, options))
     }
 
-    fn as_indexes(&self) -> Option<&dyn crate::kv::IndexKv> {
-        None
+    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        self.with_latency(self.kv.submit(request))
     }
 
+    fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
+        self.with_latency(self.kv.list(bucket, options))
+    }
+
+    fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
+        self.with_latency(self.kv.transact(request))
+    }
+
+    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
+        self.with_latency(self.kv.changes(bucket, options))
+    }
+
+    fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
+        self.with_latency(self.kv.bucket_defaults(bucket, timeout))
+    }
+
+    fn change_bucket(&self, bucket: Bucket, change: BucketChange) -> BoxFuture<'_, Result<Confirmation, Error>> {
+        self.with_latency(self.kv.change_bucket(bucket, change))
+    }
+
+    fn update_lease(&self, id: ObjectId, lease: Lease, update: LeaseUpdate) -> BoxFuture<'static, Result<(), Error>> {
+        self.with_latency(self.kv.update_lease(id, lease, update))
+    }
+
+    // Calls through these two would have no latency, and would not wait while the process is paused.
     fn as_watch(&self) -> Option<&dyn WatchKv> {
+        None
+    }
+
+    fn as_indexes(&self) -> Option<&dyn IndexKv> {
         None
     }
 }

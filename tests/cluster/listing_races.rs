@@ -32,7 +32,10 @@ async fn listing_has_no_gap_while_other_buckets_are_created() {
         while !is_done.get() {
             let options = ListOptions { r: Level::All, timeout: TIMEOUT, ..ListOptions::default() };
             // A reverse listing scans every partition, which leaves time for the race.
-            let page = client.list_range(id("k").bucket, ListRange::default().reversed(), options).await.unwrap();
+            let page = client
+                .list(id("k").bucket, ListOptions { range: ListRange::default().reversed(), ..options })
+                .await
+                .unwrap();
             assert_eq!(page.gaps.first().map(|gap| &gap.replicas), None);
             assert_eq!(page.keys.len(), 1);
         }

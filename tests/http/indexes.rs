@@ -4,7 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::indexes::{IndexQuery, IndexSpec};
-use quorate::kv::{KeyPage, ListOptions, ListRange, RangePage, ReadOptions, WriteOptions};
+use quorate::kv::cache::{Lease, LeaseUpdate};
+use quorate::kv::{
+    BucketChange, BucketDefaults, ChangeOptions, ChangePage, Confirmation, IndexKv, KeyPage, ListOptions, ListRange,
+    ReadOptions, TransactionAnswer, TransactionRequest, WatchKv, WriteRequest,
+};
 use quorate::platform::env::BoxFuture;
 use quorate::{
     Bucket, BucketHandle, Error, ErrorCode, HandleError, Key, Kv, MockKv, NearCache, ObjectId, ReadAnswer, WriteAnswer,
@@ -37,9 +41,12 @@ async fn paged(kv: &dyn Kv, bucket: &str, range: ListRange) -> Vec<String> {
     let mut options = ListOptions { limit: 1, r: quorate::Level::Quorum, timeout: TIMEOUT, ..ListOptions::default() };
     let mut keys = Vec::new();
     loop {
-        let page = kv.list_range(Bucket::new(bucket).unwrap(), range.clone(), options.clone()).await.unwrap();
-        assert!(page.keys.iter().all(|row| row.view.values.is_none() && row.term.is_some()));
-        keys.extend(page.keys.iter().map(|row| String::from_utf8_lossy(row.view.key.as_bytes()).into_owned()));
+        let page = kv
+            .list(Bucket::new(bucket).unwrap(), ListOptions { range: range.clone(), ..options.clone() })
+            .await
+            .unwrap();
+        assert!(page.keys.iter().all(|row| row.values.is_none() && row.term.is_some()));
+        keys.extend(page.keys.iter().map(|row| String::from_utf8_lossy(row.key.as_bytes()).into_owned()));
         options.cursor = page.cursor;
         if options.cursor.is_none() {
             return keys;
@@ -173,7 +180,7 @@ async fn indexes_work_alike_in_a_mock_a_node_a_client_and_plain_http() {
     check_routes(&cluster).await;
 }
 
-/// A store that was written before indexes, and ignores a query.
+/// A store without indexes, which ignores a query.
 struct Foreign(MockKv);
 
 impl Kv for Foreign {
@@ -181,31 +188,41 @@ impl Kv for Foreign {
         self.0.get(id, options)
     }
 
-    fn put(
-        &self,
-        id: ObjectId,
-        value: quorate::Value,
-        options: WriteOptions,
-    ) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        self.0.put(id, value, options)
+    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        self.0.submit(request)
     }
 
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        self.0.delete(id, options)
-    }
-
-    fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
+    fn list(&self, bucket: Bucket, mut options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
+        options.range.index = None;
         self.0.list(bucket, options)
     }
 
-    fn list_range(
-        &self,
-        bucket: Bucket,
-        mut range: ListRange,
-        options: ListOptions,
-    ) -> BoxFuture<'_, Result<RangePage, Error>> {
-        range.index = None;
-        self.0.list_range(bucket, range, options)
+    fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
+        self.0.transact(request)
+    }
+
+    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
+        self.0.changes(bucket, options)
+    }
+
+    fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
+        self.0.bucket_defaults(bucket, timeout)
+    }
+
+    fn change_bucket(&self, bucket: Bucket, change: BucketChange) -> BoxFuture<'_, Result<Confirmation, Error>> {
+        self.0.change_bucket(bucket, change)
+    }
+
+    fn update_lease(&self, id: ObjectId, lease: Lease, update: LeaseUpdate) -> BoxFuture<'static, Result<(), Error>> {
+        self.0.update_lease(id, lease, update)
+    }
+
+    fn as_watch(&self) -> Option<&dyn WatchKv> {
+        None
+    }
+
+    fn as_indexes(&self) -> Option<&dyn IndexKv> {
+        None
     }
 }
 

@@ -3,11 +3,9 @@
 use std::sync::Arc;
 
 use quorate::kv::mock::write_timeout;
-use quorate::kv::{KeyPage, ListOptions, ReadOptions, WriteOptions};
+use quorate::kv::{KvWrapper, WriteOptions, WriteRequest};
 use quorate::platform::env::BoxFuture;
-use quorate::{
-    Bucket, Error, ErrorCode, Key, Kv, Level, MockKv, NearCache, ObjectId, Outcome, ReadAnswer, Value, WriteAnswer,
-};
+use quorate::{Bucket, Error, ErrorCode, Key, Kv, Level, MockKv, NearCache, ObjectId, Outcome, WriteAnswer};
 use serde_json::json;
 
 use crate::buckets::{Cluster, three_nodes};
@@ -104,29 +102,21 @@ async fn ranges_are_deleted_in_every_kind_of_bucket_and_under_a_rate_limit() {
 /// A store in which the end of a key decides what happens to its delete.
 struct Scripted(Arc<MockKv>);
 
-impl Kv for Scripted {
-    fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
-        self.0.get(id, options)
+impl KvWrapper for Scripted {
+    fn wrapped(&self) -> &(impl Kv + ?Sized) {
+        &self.0
     }
 
-    fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        self.0.put(id, value, options)
-    }
-
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+    fn wrap_submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         Box::pin(async move {
-            match &id.key.as_bytes()[2..] {
+            match if request.is_delete() { &request.id.key.as_bytes()[2..] } else { &[] } {
                 b"refused" => return Err(Error::refused(ErrorCode::QuorumUnavailable, "scripted")),
                 b"timeout" => return Err(write_timeout()),
-                b"raced" => drop(self.put(id.clone(), "new".into(), WriteOptions::default()).await?),
+                b"raced" => drop(self.0.put(request.id.clone(), "new".into(), WriteOptions::default()).await?),
                 _ => {}
             }
-            self.0.delete(id, options).await
+            self.0.submit(request).await
         })
-    }
-
-    fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
-        self.0.list(bucket, options)
     }
 }
 

@@ -180,23 +180,6 @@ fn dockerfile_copies_existing_files() {
     }
 }
 
-/// A wrapper that omits a method compiles, and rejects the requests that its source would serve.
-#[test]
-fn every_kv_wrapper_must_implement_every_method() {
-    let mut wrappers = 0;
-    let is_test_double = |path: &str| ["mock.rs", "tests.rs", "sim/batcher.rs"].iter().any(|end| path.ends_with(end));
-    for path in files("src", ".rs").iter().filter(|path| !is_test_double(path)) {
-        let source = read(path);
-        for (attribute, line) in source.lines().zip(source.lines().skip(1)) {
-            if line.starts_with("impl") && line.contains(" Kv for ") {
-                assert_eq!(attribute, "#[deny(clippy::missing_trait_methods)]", "{path}: {line}");
-                wrappers += 1;
-            }
-        }
-    }
-    assert!(wrappers >= 4, "found only {wrappers} wrappers");
-}
-
 // -- Dependencies ----------------------------------------------------------------------------------------------------
 
 /// Returns the names of the dependencies in `Cargo.toml`.

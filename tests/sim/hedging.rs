@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::kv::ChangeOptions;
-use quorate::listing::{ListOptions, ListRange};
+use quorate::listing::ListOptions;
 use quorate::options::{ReadOptions, WriteOptions};
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::Setup;
@@ -56,7 +56,7 @@ async fn timed(world: &World, machine: usize, request: Request) -> Result<Durati
                 timeout: LONG_TIMEOUT,
                 ..ListOptions::default()
             };
-            assert_eq!(kv.list_range(Bucket::new("b").unwrap(), ListRange::default(), options).await?.keys.len(), 1);
+            assert_eq!(kv.list(Bucket::new("b").unwrap(), options).await?.keys.len(), 1);
         }
     }
     Ok(Duration::from_micros(world.time.now() - began))

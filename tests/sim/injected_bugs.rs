@@ -9,9 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::kv::{
-    Error, KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions, RepairMode, Value, WriteAnswer, WriteOptions,
-};
+use quorate::kv::{Error, Kv, KvWrapper, ReadAnswer, ReadOptions, RepairMode, WriteAnswer, WriteRequest};
 use quorate::node::Node;
 use quorate::platform::env::BoxFuture;
 use quorate::platform::storage::{Batch, Committed, Durability, Entry, Keyspace, Storage, StorageError};
@@ -21,7 +19,7 @@ use quorate::platform::transport::messages::{
 };
 use quorate::platform::transport::{CallError, CallResponse};
 use quorate::protocol::causality::{MergeRules, Object, decode_object, encode_object};
-use quorate::protocol::types::{Bucket, ObjectId};
+use quorate::protocol::types::ObjectId;
 use quorate::sim::cluster::{NodeWrappers, TokenDecoder};
 use quorate::sim::drive::{Options, run};
 use quorate::sim::faults::SimFaultKind;
@@ -206,30 +204,27 @@ enum ApiBug {
 
 struct BadApi(Node, ApiBug);
 
-impl Kv for BadApi {
-    fn get(&self, id: ObjectId, mut options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
+impl KvWrapper for BadApi {
+    fn wrapped(&self) -> &(impl Kv + ?Sized) {
+        &self.0
+    }
+
+    fn wrap_get(&self, id: ObjectId, mut options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
         if self.1 == ApiBug::NoRepair {
             options.repair = Some(RepairMode::Off);
         }
         self.0.get(id, options)
     }
 
-    fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+    fn wrap_submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         Box::pin(async move {
-            let mut answer = self.0.put(id.clone(), value, options).await?;
-            if self.1 == ApiBug::ContextAlways {
+            let (id, is_put) = (request.id.clone(), !request.is_delete());
+            let mut answer = self.0.submit(request).await?;
+            if is_put && self.1 == ApiBug::ContextAlways {
                 answer.context = TokenDecoder::default().forge(&id, &answer.floor);
             }
             Ok(answer)
         })
-    }
-
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        self.0.delete(id, options)
-    }
-
-    fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
-        self.0.list(bucket, options)
     }
 }
 

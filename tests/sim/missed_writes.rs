@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use quorate::listing::{ListOptions, ListRange};
+use quorate::listing::ListOptions;
 use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::Setup;
@@ -116,14 +116,14 @@ fn listed_proposal_of_one_replica_has_no_version_that_replaces_another_value() {
         world.lose(move |_, to, body| carries_data(body) || (to == second && matches!(body, RequestBody::List(_))));
         proposer.submit(put("stranded")).await.unwrap_err();
         let options = ListOptions { r: Level::Quorum, values: true, ..ListOptions::default() };
-        let listed = proposer.list_range(bucket(), ListRange::default(), options).await.unwrap().keys.remove(0);
-        assert_eq!(listed.view.values.unwrap()[0].value, Some("stranded".into()));
+        let listed = proposer.list(bucket(), options).await.unwrap().keys.remove(0);
+        assert_eq!(listed.values.unwrap()[0].value, Some("stranded".into()));
 
         kill_and_wait(&world.cluster, &[first]).await;
         world.heal();
         let kv = world.cluster.kv(second).unwrap();
         kv.submit(put("rival")).await.unwrap();
-        let swap = put("swapped").with_condition(Condition::Version(listed.view.etag.version()));
+        let swap = put("swapped").with_condition(Condition::Version(listed.etag.version()));
         assert_eq!(kv.submit(swap).await.map(drop).map_err(|error| error.code), Err(ErrorCode::PreconditionFailed));
         assert_eq!(listed.context, None);
     });

@@ -1,6 +1,6 @@
 //! Reads all pages of a range or a query.
 
-use quorate::listing::{ListOptions, ListRange, RangeKey};
+use quorate::listing::{KeyView, ListOptions, ListRange};
 use quorate::{Bucket, Error, Kv};
 
 /// Follows the cursors to the end. No page may have a gap, or exceed its limit.
@@ -9,10 +9,10 @@ pub(crate) async fn pages(
     bucket: Bucket,
     range: &ListRange,
     mut options: ListOptions,
-) -> Result<Vec<Vec<RangeKey>>, Error> {
+) -> Result<Vec<Vec<KeyView>>, Error> {
     let mut pages = Vec::new();
     loop {
-        let page = kv.list_range(bucket.clone(), range.clone(), options.clone()).await?;
+        let page = kv.list(bucket.clone(), ListOptions { range: range.clone(), ..options.clone() }).await?;
         assert!(page.gaps.is_empty() && page.keys.len() <= options.limit, "{page:?}");
         pages.push(page.keys);
         options.cursor = page.cursor;
@@ -28,6 +28,6 @@ pub(crate) async fn all_pages(
     bucket: Bucket,
     range: &ListRange,
     options: ListOptions,
-) -> Result<Vec<RangeKey>, Error> {
+) -> Result<Vec<KeyView>, Error> {
     Ok(pages(kv, bucket, range, options).await?.into_iter().flatten().collect())
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate::listing::{ListOptions, ListRange, RangeKey};
+use quorate::listing::{KeyView, ListOptions, ListRange};
 use quorate::options::{ReadOptions, WriteOptions};
 use quorate::platform::env::Entropy;
 use quorate::platform::env::unstable::RANGE_TRUSTS_ONE_REPLY;
@@ -40,12 +40,12 @@ fn room(r: Level, limit: usize) -> ListOptions {
     ListOptions { prefix: "room/".into(), values: true, r, limit, ..ListOptions::default() }
 }
 
-async fn list(kv: &dyn Kv, range: &ListRange, options: ListOptions) -> Result<Vec<RangeKey>, Error> {
+async fn list(kv: &dyn Kv, range: &ListRange, options: ListOptions) -> Result<Vec<KeyView>, Error> {
     all_pages(kv, bucket(), range, options).await
 }
 
-fn values_of(key: &RangeKey) -> Vec<Bytes> {
-    key.view.values.iter().flatten().map(|sibling| sibling.value.as_ref().unwrap().bytes.clone()).collect()
+fn values_of(key: &KeyView) -> Vec<Bytes> {
+    key.values.iter().flatten().map(|sibling| sibling.value.as_ref().unwrap().bytes.clone()).collect()
 }
 
 async fn put(kv: &dyn Kv, key: &str, w: Level) {
@@ -104,7 +104,7 @@ async fn compare_with_a_sorted_map(kv: &dyn Kv, seed: u64) {
             wanted.reverse();
         }
         let listed = list(kv, &range, options.clone()).await.unwrap();
-        let listed: Vec<_> = listed.iter().map(|key| (key.view.key.as_bytes().clone(), values_of(key))).collect();
+        let listed: Vec<_> = listed.iter().map(|key| (key.key.as_bytes().clone(), values_of(key))).collect();
         assert_eq!(listed, wanted, "seed {seed}: {range:?}, {options:?}");
     }
 }
@@ -223,7 +223,7 @@ fn violations(seed: u64, mode: &'static str, r: Level, broken: Option<&'static s
                 if let Ok(listed) = list(&*any_node(), &range, options).await {
                     succeeded.set(succeeded.get() + 1);
                     for index in group * 8..group * 8 + 8 {
-                        let found = listed.iter().find(|key| *key.view.key.as_bytes() == keys[index]);
+                        let found = listed.iter().find(|key| *key.key.as_bytes() == keys[index]);
                         let values = found.map(values_of).unwrap_or_default();
                         if !before[index].allows(&histories.borrow()[index], &values) {
                             violations
@@ -288,11 +288,11 @@ fn newest_keys_take_two_peer_calls_among_twelve_nodes_with_one_down() {
         });
         let newest = async |machine| {
             let kv = world.cluster.kv(machine).unwrap();
-            kv.list_range(bucket(), ListRange::default().reversed(), room(Level::Quorum, 20)).await
+            kv.list(bucket(), ListOptions { range: ListRange::default().reversed(), ..room(Level::Quorum, 20) }).await
         };
         for machine in (0..12).filter(|machine| *machine != owners[0]) {
             let page = newest(machine).await.unwrap();
-            assert_eq!((page.keys.len(), page.keys[0].view.key.to_string()), (20, "room/099".to_owned()));
+            assert_eq!((page.keys.len(), page.keys[0].key.to_string()), (20, "room/099".to_owned()));
             assert_eq!(calls.swap(0, Relaxed), if owners.contains(&machine) { 1 } else { 2 }, "through n{machine}");
         }
         // Before the failure is detected and after it, the range fails instead of leaving a gap.
@@ -327,7 +327,7 @@ fn range_hedges_around_a_paused_replica_and_repairs_a_lagging_one() {
         let mut seen = Vec::new();
         for r in [Level::One, Level::Quorum, Level::One] {
             let keys = list(&*lagging, &ListRange::default(), room(r, 20)).await.unwrap();
-            seen.push(keys.iter().map(|key| key.view.key.to_string()).collect::<Vec<_>>());
+            seen.push(keys.iter().map(|key| key.key.to_string()).collect::<Vec<_>>());
         }
         assert_eq!(seen, [["room/1"], ["room/2"], ["room/2"]]);
     });
@@ -345,7 +345,7 @@ fn long_run_of_expired_keys_ends_the_page_early() {
         }
         put(&*kv, "room/last", Level::All).await;
         time.sleep(101 * SECOND).await;
-        let first = kv.list_range(bucket(), ListRange::default(), room(Level::One, 20)).await.unwrap();
+        let first = kv.list(bucket(), room(Level::One, 20)).await.unwrap();
         assert!(first.keys.is_empty() && first.cursor.is_some(), "{first:?}");
         let rest = ListOptions { cursor: first.cursor, ..room(Level::One, 20) };
         assert_eq!(list(&*kv, &ListRange::default(), rest).await.unwrap().len(), 1);
@@ -376,7 +376,7 @@ fn expired_write_hides_the_value_on_a_replica_that_missed_it() {
                     let options = ListOptions { prefix: prefix.into(), ..room(r, 20) };
                     let keys = list(&*lagging, &ListRange::default(), options).await.unwrap();
                     assert_eq!(
-                        Vec::from_iter(keys.iter().map(|key| key.view.key.to_string())),
+                        Vec::from_iter(keys.iter().map(|key| key.key.to_string())),
                         [expected],
                         "{mode}, {prefix:?}"
                     );
@@ -421,7 +421,7 @@ fn contexts_of_a_range_replace_its_values_in_every_mode() {
                 put(&*kv, "room/1", Level::All).await;
                 let options = ListOptions { prefix: prefix.into(), ..room(Level::Quorum, 20) };
                 let listed = list(&*kv, &ListRange::default(), options).await.unwrap().remove(0);
-                assert!(listed.view.siblings >= siblings && listed.context.is_some(), "{mode}: {listed:?}");
+                assert!(listed.siblings >= siblings && listed.context.is_some(), "{mode}: {listed:?}");
                 let options = WriteOptions { context: listed.context, ..WriteOptions::default() };
                 kv.put(id(BUCKET, "room/1"), "new".into(), options).await.unwrap();
                 assert_eq!(world.read(1, id(BUCKET, "room/1")).await.unwrap(), "new", "{mode}");

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use prost::Message as _;
-use quorate::kv::admin::{Reachability};
-use quorate::kv::{Error, KeyPage, Kv, ListOptions, ReadAnswer, ReadOptions, Value, WriteAnswer, WriteOptions};
+use quorate::kv::admin::Reachability;
+use quorate::kv::{Error, Kv, KvWrapper, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions, WriteRequest};
 use quorate::platform::env::{BoxFuture, Entropy, bugs};
 use quorate::platform::transport::messages::ReplyBody;
 use quorate::protocol::quorum::Level;
-use quorate::protocol::types::{Bucket, ObjectId};
+use quorate::protocol::types::ObjectId;
 use quorate::sim::check::{lost, session};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::history::Event;
@@ -198,22 +198,21 @@ fn replicas_agree(cluster: &Cluster) -> bool {
 /// Runs every operation at `local_quorum`, and pads values so that they are large enough to be relayed.
 struct LocalQuorum(Arc<dyn Kv>);
 
-impl Kv for LocalQuorum {
-    fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
+impl KvWrapper for LocalQuorum {
+    fn wrapped(&self) -> &(impl Kv + ?Sized) {
+        &self.0
+    }
+
+    fn wrap_get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
         self.0.get(id, ReadOptions { r: Level::LocalQuorum, ..options })
     }
 
-    fn put(&self, id: ObjectId, mut value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        value.meta.insert("padding".into(), "x".repeat(256));
-        self.0.put(id, value, WriteOptions { w: Level::LocalQuorum, ..options })
-    }
-
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        self.0.delete(id, WriteOptions { w: Level::LocalQuorum, ..options })
-    }
-
-    fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
-        self.0.list(bucket, options)
+    fn wrap_submit(&self, mut request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        if let Some(value) = &mut request.value {
+            value.meta.insert("padding".into(), "x".repeat(256));
+        }
+        request.options.w = Level::LocalQuorum;
+        self.0.submit(request)
     }
 }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::kv::{
-    Error, ErrorCode, FloorToken, KeyPage, Kv, Lifetime, ListOptions, Outcome, ReadAnswer, ReadOptions, Value,
-    WriteAnswer, WriteOptions,
+    Error, ErrorCode, FloorToken, Kv, KvWrapper, Lifetime, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions,
+    WriteRequest,
 };
 use quorate::node::Node;
 use quorate::platform::env::{BoxFuture, bugs};
@@ -264,22 +264,19 @@ impl TokenIgnoringKv {
     }
 }
 
-impl Kv for TokenIgnoringKv {
-    fn get(&self, id: ObjectId, mut options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
+impl KvWrapper for TokenIgnoringKv {
+    fn wrapped(&self) -> &(impl Kv + ?Sized) {
+        &self.0
+    }
+
+    fn wrap_get(&self, id: ObjectId, mut options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
         options.floor = options.floor.filter(|_| self.1 != Ignored::OfReads);
         self.0.get(id, options)
     }
 
-    fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        self.0.put(id, value, self.filter_token(options))
-    }
-
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        self.0.delete(id, self.filter_token(options))
-    }
-
-    fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
-        self.0.list(bucket, options)
+    fn wrap_submit(&self, mut request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        request.options = self.filter_token(request.options);
+        self.0.submit(request)
     }
 }
 

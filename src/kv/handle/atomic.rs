@@ -11,7 +11,6 @@ use crate::kv::inheritance::Inheritance;
 use crate::kv::{
     Condition, ETag, Error, ErrorCode, Lifetime, Outcome, ReadOptions, Value, Version, WriteAnswer, WriteRequest,
 };
-use crate::platform::env::Env;
 use crate::protocol::pacing::Backoff;
 use crate::protocol::quorum::Level;
 
@@ -136,7 +135,7 @@ impl<C: Codec> BucketHandle<C> {
                 result => return result.map(|_| Some(changed)),
             }
 
-            let env = self.env();
+            let env = self.kv.environment();
             env.clock.sleep(env.backoff(CONFLICT_BACKOFF, conflicts)).await;
             conflicts = conflicts.saturating_add(1);
         }
@@ -186,10 +185,5 @@ impl<C> BucketHandle<C> {
             }
             _ => error.into(),
         })
-    }
-
-    /// Returns the environment of the node or client, or a real one for any other store.
-    pub(super) fn env(&self) -> Env {
-        self.kv.as_cache().map_or_else(Env::real, |cache| cache.lease_env().clone())
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::TryFutureExt as _;
 
 use super::BucketHandle;
-use crate::kv::{Error, Kv, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest, forward, writes_through_submit};
+use crate::kv::{Error, Kv, KvWrapper, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
 use crate::platform::env::BoxFuture;
 use crate::protocol::quorum::Explain;
 use crate::protocol::types::ObjectId;
@@ -32,21 +32,18 @@ struct Explained {
     hook: Box<dyn Fn(&Explain) + Send + Sync>,
 }
 
-#[deny(clippy::missing_trait_methods)]
-impl Kv for Explained {
-    fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
+impl KvWrapper for Explained {
+    fn wrapped(&self) -> &(impl Kv + ?Sized) {
+        &*self.kv
+    }
+
+    fn wrap_get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
         let read = self.kv.get(id, ReadOptions { explain: true, ..options });
         Box::pin(read.inspect_ok(|answer| answer.explain.iter().for_each(&self.hook)))
     }
 
-    fn submit(&self, mut request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+    fn wrap_submit(&self, mut request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         request.options.explain = true;
         Box::pin(self.kv.submit(request).inspect_ok(|answer| answer.explain.iter().for_each(&self.hook)))
     }
-
-    writes_through_submit!();
-
-    forward!([this => this.kv] list, list_range, changes, transact, elements, append_elements);
-    forward!([this => this.kv] bucket_defaults, configure_bucket, ensure_bucket, ensure_and_confirm_bucket);
-    forward!([this => this.kv] as_cache, as_watch, as_indexes);
 }

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::BucketHandle;
-use crate::kv::moment::Moment;
-use crate::kv::{Error, Kv, WriteAnswer, WriteRequest, forward, writes_through_submit};
-use crate::platform::env::{BoxFuture, Clock};
+use crate::kv::{Error, Kv, KvWrapper, WriteAnswer, WriteRequest};
+use crate::platform::env::{BoxFuture, Clock, Moment};
 use crate::protocol::types::ObjectId;
 use crate::protocol::types::sync::Mutex;
 
@@ -34,7 +33,8 @@ impl<C> BucketHandle<C> {
     #[must_use]
     pub fn idempotency_key(&self, key: impl Into<Bytes>) -> Self {
         let kv = Arc::clone(&self.kv);
-        let kv = Arc::new(Idempotent { kv, key: key.into(), clock: self.env().clock, began: Mutex::default() });
+        let kv =
+            Arc::new(Idempotent { kv, key: key.into(), clock: self.kv.environment().clock, began: Mutex::default() });
         Self { kv, has_idempotency_key: true, batches: None, ..self.clone() }
     }
 
@@ -58,9 +58,12 @@ struct Idempotent {
     began: Mutex<BTreeMap<ObjectId, Moment>>,
 }
 
-#[deny(clippy::missing_trait_methods)]
-impl Kv for Idempotent {
-    fn submit(&self, mut request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+impl KvWrapper for Idempotent {
+    fn wrapped(&self) -> &(impl Kv + ?Sized) {
+        &*self.kv
+    }
+
+    fn wrap_submit(&self, mut request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         if request.options.idempotency_key.is_none() {
             request.options.idempotency_key = Some(self.key.clone());
             match self.began.lock().entry(request.id.clone()) {
@@ -70,10 +73,4 @@ impl Kv for Idempotent {
         }
         self.kv.submit(request)
     }
-
-    writes_through_submit!();
-
-    forward!([this => this.kv] get, list, list_range, changes, transact, elements, append_elements);
-    forward!([this => this.kv] bucket_defaults, configure_bucket, ensure_bucket, ensure_and_confirm_bucket);
-    forward!([this => this.kv] as_cache, as_watch, as_indexes);
 }

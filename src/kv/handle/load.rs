@@ -1,6 +1,12 @@
 //! `get_or_load`. It fails only if a loader does, and reports every other failure.
 //!
-//! A call that has no local hit looks the key up, which ends in a value, a miss to fill, or a load without the cache.
+//! A call takes the first of these ways that applies:
+//!
+//! 1. `local_hit` finds the value in this process.
+//! 2. `read_cache` gets it from the cluster, perhaps after waiting for another caller's loader.
+//! 3. `load_and_fill` runs the loader after a miss, under the lease if the bucket grants one, and stores the result.
+//! 4. `load_without_cache` runs the loader after any failure of the cache, and stores nothing.
+//!
 //! `miss` has the requests, and `shared_loads` lets concurrent calls use each other's results.
 //!
 //! No item is held across an await, so that the future is `Send` whatever the item's type.
@@ -10,13 +16,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::miss::{Found, Lookup, Miss};
+use super::miss::{KeyRequests, Miss, latest};
 use super::shared_loads::{Caller, Joined, LoaderError, Recency, RunningLoad, SharedResult};
 use super::{BoxError, BucketHandle, Codec, HandleError, restore, suspension, uncached};
 use crate::kv::cache::CacheProblemKind::{NotStored, ReadFailed, SettingsLost, SlowLoad, Undecodable};
-use crate::kv::cache::{CacheOutcome, CacheProblemKind, CacheRead, MAX_LOAD_TIME, is_outage, not_a_cache_error};
+use crate::kv::cache::{CacheOutcome, CacheProblemKind, MAX_LOAD_TIME, is_outage, not_a_cache_error};
 use crate::kv::near_cache::NotFound;
-use crate::kv::{Condition, Error, ErrorCode, Lifetime, Value, WriteOptions, WriteRequest};
+use crate::kv::{Condition, Error, ErrorCode, Lifetime, ReadAnswer, Value, WriteOptions, WriteRequest};
 use crate::platform::env::Env;
 use crate::protocol::types::{Key, ObjectId};
 
@@ -72,13 +78,16 @@ impl<C: Codec> BucketHandle<C> {
     }
 }
 
-/// The step that follows the lookup.
+/// The step that follows the read of the cache.
 enum Next<'a, T> {
     Return(Option<T>),
-    /// Load the key and store the result.
-    Fill(Box<Miss<'a>>),
-    /// Load the key without the cache.
-    Bypass(Recency),
+    Load(Load<'a>),
+}
+
+/// The way to run the loader.
+enum Load<'a> {
+    AndFill(Box<Miss<'a>>),
+    WithoutCache(Recency),
 }
 
 /// One call that has no local hit.
@@ -95,26 +104,26 @@ impl<'a, C: Codec> Call<'a, C> {
         key: &'a str,
         loader: impl Future<Output = Loaded<C::Item, E>>,
     ) -> Loaded<C::Item, E> {
-        let call = Self { handle, key, env: handle.env(), caller: handle.cache_state.loads.enter(key) };
+        let call = Self { handle, key, env: handle.kv.environment(), caller: handle.cache_state.loads.enter(key) };
 
-        // Two matches, because `Next` can hold an item.
-        let miss = match call.look_up().await {
+        let load = match call.read_cache().await {
             Next::Return(item) => return Ok(item),
-            Next::Fill(miss) => Ok(miss),
-            Next::Bypass(recency) => Err(recency),
+            Next::Load(load) => load,
         };
-        match miss {
-            Ok(miss) => call.load_and_fill(miss, loader).await,
-            Err(recency) => call.load_without_cache(recency, loader).await,
+        match load {
+            Load::AndFill(miss) => call.load_and_fill(miss, loader).await,
+            Load::WithoutCache(recency) => call.load_without_cache(recency, loader).await,
         }
     }
 
-    async fn look_up(&self) -> Next<'a, C::Item> {
+    /// Reads the key, and turns any failure into a load without the cache.
+    async fn read_cache(&self) -> Next<'a, C::Item> {
         let id = match Key::new(self.key.to_owned()) {
             Ok(key) => ObjectId::new(self.handle.bucket.clone(), key),
             Err(error) => return self.bypass(ReadFailed, error),
         };
 
+        // During an outage the circuit breaker is open, so that calls do not each wait for a timeout.
         let result = match self.handle.cache_state.suspension.cause() {
             None => self.read(id).await,
             Some(cause) => self.read_in_outage(id).ok_or(cause),
@@ -125,7 +134,7 @@ impl<'a, C: Codec> Call<'a, C> {
             restore::start(self.handle, &self.env);
             let recency = if is_outage(&error) { Recency::SinceWrite } else { Recency::SinceCall };
             self.report(ReadFailed, error);
-            Next::Bypass(recency)
+            Next::Load(Load::WithoutCache(recency))
         })
     }
 
@@ -155,77 +164,80 @@ impl<'a, C: Codec> Call<'a, C> {
             return Ok(Next::Return(None));
         }
 
-        let lookup = Lookup { kv: &**kv, id, defaults, read: uncached(read.r, read), write: overrides.write(defaults) };
-        self.read_or_lease(lookup, not_found).await
+        let write = overrides.write(defaults);
+        self.read_or_lease(KeyRequests { kv: &**kv, id, defaults, read: uncached(read.r, read), write }, not_found)
+            .await
     }
 
     /// Repeats the read while other callers are loading, and once after it has evicted a value that does not decode.
     async fn read_or_lease(
         &self,
-        lookup: Lookup<'a>,
+        requests: KeyRequests<'a>,
         not_found: Option<NotFound<'_>>,
     ) -> Result<Next<'a, C::Item>, Error> {
         let max_wait = self.handle.overrides.timeout.unwrap_or(MAX_WAIT);
         let deadline = self.env.clock.now() + max_wait;
+        let without_cache = || Ok(Next::Load(Load::WithoutCache(Recency::SinceCall)));
         let mut has_evicted = false;
 
         loop {
-            let found = self.request(lookup.read.timeout, lookup.read()).await?;
+            let answer = self.request(requests.read.timeout, requests.read_or_lease()).await?;
             self.handle.cache_state.suspension.record_response();
-            if self.shows_lost_cache(&found) {
+
+            // A store bucket has answered in place of the cache that the handle has set up.
+            if answer.cache.is_none() && self.handle.cache_state.expected.is_set() {
                 restore::start(self.handle, &self.env);
                 return Ok(self.bypass(SettingsLost, not_a_cache_error(&self.handle.bucket)));
             }
 
-            let read = match found {
-                Found::Answer(read) => read,
-                Found::Miss(miss) => return Ok(Next::Fill(miss)),
+            let value = match (answer.cache.map(|status| status.outcome), latest(&answer)) {
                 // A load in this process has a result that the cache has not got, such as an error.
-                Found::Pending if self.caller.finished().is_some() => return Ok(Next::Bypass(Recency::SinceCall)),
-                Found::Pending if self.env.clock.now() < deadline => continue,
-                Found::Pending => return Ok(self.bypass(SlowLoad, still_loading_error(max_wait))),
-            };
-
-            // The cache has a loader's "not found", which the near cache may repeat for as long.
-            let Some(value) = read.answer.siblings.iter().find_map(|sibling| sibling.value.as_ref()) else {
-                let hit = read.status.filter(|status| status.outcome == CacheOutcome::Hit);
-                if let Some((not_found, hit)) = not_found.zip(hit) {
-                    not_found.confirm_for(lookup.defaults.negative_ttl.saturating_sub(hit.age));
+                (Some(CacheOutcome::Pending), _) if self.caller.finished().is_some() => return without_cache(),
+                // The node has already waited for the lease's holder, so this does not spin.
+                (Some(CacheOutcome::Pending), _) if self.env.clock.now() < deadline => continue,
+                (Some(CacheOutcome::Pending), _) => return Ok(self.bypass(SlowLoad, still_loading_error(max_wait))),
+                // A store bucket does not record that the source lacks a key, so it has a miss whenever it has no value.
+                (Some(CacheOutcome::Miss), _) | (None, None) => {
+                    return Ok(Next::Load(Load::AndFill(Miss::new(requests, answer))));
                 }
-                return Ok(Next::Return(None));
+                // The cache has a loader's "not found", which the near cache may repeat for as long.
+                (Some(_), None) => {
+                    let hit = answer.cache.filter(|status| status.outcome == CacheOutcome::Hit);
+                    if let Some((not_found, hit)) = not_found.zip(hit) {
+                        not_found.confirm_for(requests.defaults.negative_ttl.saturating_sub(hit.age));
+                    }
+                    return Ok(Next::Return(None));
+                }
+                (_, Some(value)) => value,
             };
 
             // The near cache lacks this value.
-            drop(self.handle.near.as_ref().map(|near| near.invalidate_on_drop(lookup.id.clone())));
+            drop(self.handle.near.as_ref().map(|near| near.invalidate_on_drop(requests.id.clone())));
             match C::decode(value.bytes.clone()) {
                 Ok(item) => return Ok(Next::Return(Some(item))),
                 Err(error) => self.report(Undecodable, error),
             }
 
-            if has_evicted || !self.evict(&lookup, &read).await {
-                return Ok(Next::Bypass(Recency::SinceCall));
+            if has_evicted || !self.evict(&requests, &answer).await {
+                return without_cache();
             }
             has_evicted = true;
         }
     }
 
-    /// Returns whether a store bucket has answered in place of the cache that the handle has set up.
-    fn shows_lost_cache(&self, found: &Found<'_>) -> bool {
-        !found.is_from_cache() && self.handle.cache_state.expected.is_set() && self.handle.kv.as_cache().is_some()
-    }
-
     /// Deletes a cached value, and returns whether it is gone. The condition spares a newer value, and a cache with a
     /// backing bucket refuses it, so this never deletes stored data.
-    async fn evict(&self, lookup: &Lookup<'_>, read: &CacheRead) -> bool {
-        let (Some(etag), Some(_)) = (read.answer.etag, &read.status) else { return false };
-        let options = WriteOptions { ttl: Lifetime::UNSPECIFIED, ..lookup.write.clone() };
-        let delete = WriteRequest::delete(lookup.id.clone()).with_options(options);
-        let delete = lookup.kv.submit(delete.with_condition(Condition::Version(etag.version())));
+    async fn evict(&self, requests: &KeyRequests<'_>, answer: &ReadAnswer) -> bool {
+        let Some(etag) = answer.etag.filter(|_| answer.cache.is_some()) else { return false };
+        let options = WriteOptions { ttl: Lifetime::UNSPECIFIED, ..requests.write.clone() };
+        let delete = WriteRequest::delete(requests.id.clone()).with_options(options);
+        let delete = requests.kv.submit(delete.with_condition(Condition::Version(etag.version())));
 
-        let result = self.request(lookup.write.timeout, delete).await;
+        let result = self.request(requests.write.timeout, delete).await;
         result.err().is_none_or(|error| error.code == ErrorCode::PreconditionFailed)
     }
 
+    /// Runs the loader and stores its result. If the loader fails, a stale value serves where the bucket allows it.
     async fn load_and_fill<E: LoaderError>(
         &self,
         miss: Box<Miss<'_>>,
@@ -233,7 +245,8 @@ impl<'a, C: Codec> Call<'a, C> {
     ) -> Loaded<C::Item, E> {
         let or_stale = |error| miss.stale_value().and_then(|stale| C::decode(stale.bytes).ok()).map(Some).ok_or(error);
 
-        // That load began before this lease, so its value must not fill the cache.
+        // Another call in this process has loaded the key meanwhile. That load began before this lease, so its value must
+        // not fill the cache.
         if let Some(shared) = self.caller.finished().and_then(Self::adopt) {
             return shared.or_else(or_stale);
         }
@@ -262,6 +275,7 @@ impl<'a, C: Codec> Call<'a, C> {
         self.request(self.handle.overrides.timeout(), Box::pin(miss.fill(value))).await
     }
 
+    /// Shares a recent enough load of another call, or else runs the loader.
     async fn load_without_cache<E: LoaderError>(
         &self,
         recency: Recency,
@@ -326,7 +340,7 @@ impl<'a, C: Codec> Call<'a, C> {
     /// Reports why the key is loaded without the cache.
     fn bypass(&self, kind: CacheProblemKind, cause: impl Into<BoxError>) -> Next<'a, C::Item> {
         self.report(kind, cause);
-        Next::Bypass(Recency::SinceCall)
+        Next::Load(Load::WithoutCache(Recency::SinceCall))
     }
 }
 

@@ -16,9 +16,8 @@ use tokio::sync::{oneshot, watch};
 
 use super::{BucketHandle, HandleError, Overrides};
 use crate::kv::cache::is_outage;
-use crate::kv::moment::Moment;
 use crate::kv::{Condition, Error, ErrorCode, ErrorReason, Outcome, Version};
-use crate::platform::env::{Clock, Env};
+use crate::platform::env::{Clock, Env, Moment};
 use crate::protocol::pacing::Backoff;
 
 /// Delay between a waiter's reads, and between failed renewals.
@@ -205,7 +204,7 @@ impl Lock {
             bucket: bucket.with(Overrides { keep_ttl: false, ..bucket.overrides }).ttl(ttl),
             key: key.into(),
             lease_duration,
-            env: bucket.env(),
+            env: bucket.kv.environment(),
         })
     }
 

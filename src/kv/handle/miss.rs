@@ -4,17 +4,19 @@ use std::convert::Infallible;
 
 use tracing::debug;
 
-use crate::kv::cache::{CacheKv, CacheOutcome, CacheRead, LEASE_TIME, Lease, LeaseUpdate, OnMiss};
+use crate::kv::cache::{LEASE_TIME, Lease, LeaseUpdate, OnMiss};
 use crate::kv::{BucketDefaults, Error, ErrorCode, FloorToken, Kv, ReadAnswer, ReadOptions, Value, WriteOptions};
+use crate::platform::env::BoxFuture;
 use crate::protocol::types::ObjectId;
 
-fn latest(answer: &ReadAnswer) -> Option<Value> {
-    answer.siblings.iter().find_map(|sibling| sibling.value.clone())
+/// Returns the newest value that is no delete.
+pub(super) fn latest(answer: &ReadAnswer) -> Option<&Value> {
+    answer.siblings.iter().find_map(|sibling| sibling.value.as_ref())
 }
 
 /// A key to get or load, and the options of its requests.
 #[derive(Clone)]
-pub(super) struct Lookup<'a> {
+pub(super) struct KeyRequests<'a> {
     pub(super) kv: &'a dyn Kv,
     pub(super) id: ObjectId,
     pub(super) defaults: BucketDefaults,
@@ -22,72 +24,42 @@ pub(super) struct Lookup<'a> {
     pub(super) write: WriteOptions,
 }
 
-/// The result of a [`Lookup`]'s read.
-pub(super) enum Found<'a> {
-    /// The key has a value, or a cache has recorded its absence.
-    Answer(Box<CacheRead>),
-    /// This caller must load the key.
-    Miss(Box<Miss<'a>>),
-    /// Another caller has the lease, or has just given it up.
-    Pending,
-}
-
-impl Found<'_> {
-    /// Returns whether the response came from a cache bucket.
-    pub(super) fn is_from_cache(&self) -> bool {
-        match self {
-            Self::Answer(read) => read.status.is_some(),
-            Self::Miss(miss) => miss.lease.is_some(),
-            Self::Pending => true,
-        }
-    }
-}
-
-impl<'a> Lookup<'a> {
+impl KeyRequests<'_> {
     /// Reads the key, and requests its lease.
-    pub(super) async fn read(&self) -> Result<Found<'a>, Error> {
-        let mut read = match self.kv.as_cache() {
-            Some(cache) => cache.read_or(self.id.clone(), self.read.clone(), OnMiss::Lease).await?,
-            None => self.kv.get(self.id.clone(), self.read.clone()).await?.into(),
-        };
+    pub(super) async fn read_or_lease(&self) -> Result<ReadAnswer, Error> {
+        let answer = self.kv.get(self.id.clone(), ReadOptions { on_miss: OnMiss::Lease, ..self.read.clone() }).await?;
 
-        // A plain read, or one of a single replica, has no context that a later put and delete would outdate.
+        // A read of a single replica has no context that a later put and delete would outdate.
         let is_linearizable = self.defaults.max_clock_drift.is_some();
-        if is_linearizable && read.answer.siblings.is_empty() && !read.answer.context.is_for_load() {
+        if is_linearizable && answer.siblings.is_empty() && !answer.context.is_for_load() {
             let options = ReadOptions { floor: Some(FloorToken::before_load()), ..self.read.clone() };
-            read = self.kv.get(self.id.clone(), options).await?.into();
+            return self.kv.get(self.id.clone(), options).await;
         }
-
-        let is_miss = match read.status {
-            Some(status) if status.outcome == CacheOutcome::Pending => return Ok(Found::Pending),
-            Some(_) => read.lease.is_some(),
-            None => read.answer.siblings.iter().all(|sibling| sibling.value.is_none()),
-        };
-        if !is_miss {
-            return Ok(Found::Answer(Box::new(read)));
-        }
-
-        let lease = self.kv.as_cache().zip(read.lease);
-        Ok(Found::Miss(Box::new(Miss { lookup: self.clone(), before: read.answer, lease })))
+        Ok(answer)
     }
 }
 
 /// A key that the caller must load. Dropping it releases the lease, as when the load fails, panics or is cancelled.
 pub(super) struct Miss<'a> {
-    lookup: Lookup<'a>,
+    requests: KeyRequests<'a>,
+    /// The response that showed the miss.
     before: ReadAnswer,
-    /// `None` in a store bucket, or once the lease has ended.
-    lease: Option<(&'a dyn CacheKv, Lease)>,
+    /// `None` in a store bucket or a mock, or once the lease has ended.
+    lease: Option<Lease>,
 }
 
-impl Miss<'_> {
+impl<'a> Miss<'a> {
+    pub(super) fn new(requests: KeyRequests<'a>, before: ReadAnswer) -> Box<Self> {
+        Box::new(Self { requests, lease: before.cache.and_then(|status| status.lease), before })
+    }
+
     pub(super) const fn id(&self) -> &ObjectId {
-        &self.lookup.id
+        &self.requests.id
     }
 
     /// Returns the expired value, if the bucket allows it to replace a failed load.
     pub(super) fn stale_value(&self) -> Option<Value> {
-        latest(&self.before)
+        latest(&self.before).cloned()
     }
 
     pub(super) async fn keep_lease_during<T>(&self, load: impl Future<Output = T>) -> T {
@@ -99,38 +71,43 @@ impl Miss<'_> {
     }
 
     async fn keep_renewing(&self) -> Infallible {
-        let Some((cache, lease)) = self.lease else { return std::future::pending().await };
+        let Some(lease) = self.lease else { return std::future::pending().await };
+        let clock = self.requests.kv.environment().clock;
         loop {
-            cache.lease_env().clock.sleep(LEASE_TIME / 3).await;
-            if let Err(error) = cache.update_lease(self.lookup.id.clone(), lease, LeaseUpdate::Renew).await {
+            clock.sleep(LEASE_TIME / 3).await;
+            if let Err(error) = self.update_lease(lease, LeaseUpdate::Renew).await {
                 debug!(error = error.code.as_str(), "cannot renew a cache lease");
             }
         }
     }
 
+    fn update_lease(&self, lease: Lease, update: LeaseUpdate) -> BoxFuture<'static, Result<(), Error>> {
+        self.requests.kv.update_lease(self.requests.id.clone(), lease, update)
+    }
+
     /// Stores the result of the load. Returns the key's value instead if a store bucket has got one meanwhile.
     pub(super) async fn fill(mut self: Box<Self>, loaded: Option<Value>) -> Result<Option<Value>, Error> {
-        if let Some((cache, lease)) = self.lease {
-            let update = loaded.map_or(LeaseUpdate::Absent, |value| LeaseUpdate::Fill(value, self.lookup.write.ttl));
-            cache.update_lease(self.lookup.id.clone(), lease, update).await?;
+        if let Some(lease) = self.lease {
+            let update = loaded.map_or(LeaseUpdate::Absent, |value| LeaseUpdate::Fill(value, self.requests.write.ttl));
+            self.update_lease(lease, update).await?;
             self.lease = None;
             return Ok(None);
         }
 
         match loaded {
             // Without a lease, as on a mock, a put would go through to the backing bucket.
-            Some(loaded) if !self.lookup.defaults.has_source() => self.store_unless_changed(loaded).await,
+            Some(loaded) if !self.requests.defaults.has_source() => self.store_unless_changed(loaded).await,
             _ => Ok(None),
         }
     }
 
     async fn store_unless_changed(&self, loaded: Value) -> Result<Option<Value>, Error> {
-        let Lookup { kv, id, read, write, .. } = self.lookup.clone();
+        let KeyRequests { kv, id, read, write, .. } = self.requests.clone();
 
         // The loaded value would be the latest, and so hide or replace a write made during the load.
         let current = kv.get(id.clone(), read).await?;
         if current.etag != self.before.etag {
-            return Ok(latest(&current));
+            return Ok(latest(&current).cloned());
         }
 
         match kv.put(id, loaded, WriteOptions { context: Some(self.before.context.clone()), ..write }).await {
@@ -144,11 +121,11 @@ impl Miss<'_> {
 impl Drop for Miss<'_> {
     fn drop(&mut self) {
         // Without a runtime, or if the release fails, the lease lapses by itself.
-        if let Some((cache, lease)) = self.lease
+        if let Some(lease) = self.lease
             && tokio::runtime::Handle::try_current().is_ok()
         {
-            let release = cache.update_lease(self.lookup.id.clone(), lease, LeaseUpdate::Release);
-            cache.lease_env().tasks.spawn(async move { drop(release.await) });
+            let release = self.update_lease(lease, LeaseUpdate::Release);
+            self.requests.kv.environment().tasks.spawn(async move { drop(release.await) });
         }
     }
 }

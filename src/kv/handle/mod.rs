@@ -46,7 +46,10 @@ use super::cache::{CacheProblem, CacheProblemKind};
 use super::context_read::{ContextRead, readable, uncached};
 use super::ensure::Confirmation;
 use super::near_cache::{NearCache, is_single_replica};
-use super::{BucketDefaults, Error, ErrorCode, Kv, Lifetime, ReadAnswer, Session, Value, WriteOptions, WriteRequest};
+use super::{
+    BucketChange, BucketDefaults, Error, ErrorCode, Kv, Lifetime, ReadAnswer, Session, Value, WriteOptions,
+    WriteRequest,
+};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Bucket, Key, ObjectId};
 
@@ -177,7 +180,7 @@ impl<C> BucketHandle<C> {
 
     /// Like [`ensure`](Self::ensure), but returns whether a majority has confirmed the settings, instead of logging.
     pub async fn ensure_and_confirm(&self, settings: serde_json::Value) -> Result<Confirmation, HandleError> {
-        let result = self.kv.ensure_and_confirm_bucket(self.bucket.clone(), settings.clone()).await;
+        let result = self.kv.change_bucket(self.bucket.clone(), BucketChange::Ensure(settings.clone())).await;
         self.record_ensure(&settings, result)
     }
 
@@ -309,7 +312,7 @@ impl<C> BucketHandle<C> {
         match self.readable_near_cache() {
             Some(near) => near.hit(&self.bucket, key.as_bytes()),
             None if self.skips_local_hits || self.overrides.r.is_some_and(|r| !r.is_one()) => None,
-            None => self.kv.as_cache()?.local_hit(&self.bucket, key.as_bytes()),
+            None => self.kv.local_hit(&self.bucket, key.as_bytes()),
         }
     }
 

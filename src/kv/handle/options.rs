@@ -6,9 +6,8 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 
 use crate::kv::context_read::ContextRead;
-use crate::kv::moment::Moment;
 use crate::kv::{BucketDefaults, Error, Kv, Lifetime, ReadOptions, WriteOptions, WriteRequest};
-use crate::platform::env::SystemClock;
+use crate::platform::env::{Moment, SystemClock};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::Bucket;
 

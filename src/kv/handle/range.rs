@@ -10,7 +10,7 @@ use crate::kv::folders::Listed;
 use crate::kv::index::no_indexes_error;
 use crate::kv::range_delete::RangeDelete;
 use crate::kv::{
-    BucketDefaults, ContextToken, Error, ErrorCode, ListCursor, ListOptions, RangeKey, WriteOptions, WriteRequest,
+    BucketDefaults, ContextToken, Error, ErrorCode, KeyView, ListCursor, ListOptions, WriteOptions, WriteRequest,
 };
 use crate::protocol::types::{IndexQuery, Key, ListRange, ObjectId};
 
@@ -228,7 +228,7 @@ impl<C> Scan<C> {
         if is_single_replica(listing.r) {
             listing.r = readable(defaults.w);
         }
-        let mut deletion = RangeDelete::new(&**kv, bucket.clone(), self.range, listing, defaults)?;
+        let mut deletion = RangeDelete::new(&**kv, bucket.clone(), listing, defaults)?;
         Box::pin(deletion.all()).await.map_err(|error| deletion.with_progress(error))?;
         Ok(deletion.deleted)
     }
@@ -237,6 +237,7 @@ impl<C> Scan<C> {
         let overrides = &self.handle.overrides;
         ListOptions {
             prefix: self.prefix.clone(),
+            range: self.range.clone(),
             limit: self.left.min(PAGE_KEYS),
             cursor: self.cursor.clone(),
             values: false,
@@ -251,7 +252,7 @@ impl<C> Scan<C> {
         while self.page.is_empty() && !self.is_done && self.left > 0 {
             let BucketHandle { kv, bucket, .. } = &self.handle;
             let options = ListOptions { values, ..self.next_page(self.handle.defaults().await?) };
-            let mut page = kv.list_range(bucket.clone(), self.range.clone(), options).await?.without_gaps(bucket)?;
+            let mut page = kv.list(bucket.clone(), options).await?.without_gaps(bucket)?;
             // A `Kv` without indexes may ignore the query, and list every key.
             if self.range.index.is_some() && page.keys.iter().any(|row| row.term.is_none()) {
                 return Err(no_indexes_error());
@@ -273,13 +274,13 @@ impl<C: Codec> Scan<C> {
             return Err(Error::bad_parameter(detail).into());
         }
 
-        let Some(Listed::Key(RangeKey { view, context, term })) = self.next_listed(true).await? else {
+        let Some(Listed::Key(KeyView { key, values, context, term, .. })) = self.next_listed(true).await? else {
             return Ok(None);
         };
-        let name = String::from_utf8_lossy(view.key.as_bytes()).into_owned();
-        let values = view.values.into_iter().flatten().filter_map(|sibling| sibling.value);
+        let name = String::from_utf8_lossy(key.as_bytes()).into_owned();
+        let values = values.into_iter().flatten().filter_map(|sibling| sibling.value);
         let values = values.map(|value| BucketHandle::<C>::decode(&name, value.bytes)).collect::<Result<_, _>>()?;
-        Ok(Some(ScanEntry { key: view.key, values, term, context }))
+        Ok(Some(ScanEntry { key, values, term, context }))
     }
 
     /// Returns all remaining entries.

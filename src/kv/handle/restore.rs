@@ -59,7 +59,7 @@ pub(super) async fn before_write<C>(handle: &BucketHandle<C>) -> Result<BucketDe
         let _restoring = handle.cache_state.expected.restoring.lock().await;
         restore_if_lost(handle).await
     };
-    let result = handle.env().timeout(CONFIGURE_TIMEOUT, in_turn).await;
+    let result = handle.kv.environment().timeout(CONFIGURE_TIMEOUT, in_turn).await;
     let result = result.unwrap_or_else(|_| Err(not_a_cache_error(&handle.bucket)));
     result.map_err(|error| Error { outcome: Outcome::NotApplied, ..error })
 }

@@ -75,7 +75,7 @@ impl<C> BucketHandle<C> {
             if self.commit(State { reads, writes }).await? {
                 return result;
             }
-            let env = self.env();
+            let env = self.kv.environment();
             env.clock.sleep(env.backoff(CONFLICT_BACKOFF, conflicts)).await;
             conflicts = conflicts.saturating_add(1);
         }

@@ -3,7 +3,7 @@
 use super::atomic::CONFLICT_BACKOFF;
 use super::{BucketHandle, Codec, HandleError, values};
 use crate::kv::cache::NO_HISTORY;
-use crate::kv::inheritance::{Inheritance, remaining};
+use crate::kv::inheritance::Inheritance;
 use crate::kv::{Condition, Error, ErrorCode, Outcome, ReadAnswer, WriteOptions, WriteRequest};
 
 /// The state of a key, for [`BucketHandle::entry`] and [`BucketHandle::update_entry`].
@@ -63,7 +63,7 @@ impl<C: Codec> BucketHandle<C> {
             let request = inherited.apply_expiry(request);
             let written = match condition {
                 Some(_) => self.kv.submit(self.overrides.apply_to(request)).await.map(drop),
-                None => Box::pin(self.put_with_expiry(request)).await,
+                None => self.put_or_delete(request).await,
             };
 
             // In a linearizable bucket, the context is the condition.
@@ -74,24 +74,10 @@ impl<C: Codec> BucketHandle<C> {
                 return Ok(written.map(|()| merged)?);
             }
 
-            let env = self.env();
+            let env = self.kv.environment();
             env.clock.sleep(env.backoff(CONFLICT_BACKOFF, conflicts)).await;
             conflicts = conflicts.saturating_add(1);
         }
-    }
-
-    /// Sends a put. A [`Kv`](crate::Kv) need not support a fixed expiry, and then gets the remaining time.
-    async fn put_with_expiry(&self, mut request: WriteRequest) -> Result<(), Error> {
-        let Some(expires_at) = request.expires_at else { return self.put_or_delete(request).await };
-        match self.put_or_delete(request.clone()).await {
-            Err(error) if error.code == ErrorCode::BadParameter && error.outcome == Outcome::NotApplied => {}
-            result => return result,
-        }
-
-        request.expires_at = None;
-        request.inherits_expiry = false;
-        request.options.ttl = remaining(expires_at, self.env().clock.wall());
-        self.put_or_delete(request).await
     }
 
     fn decode_entry(key: &str, found: ReadAnswer) -> Result<KeyEntry<C::Item>, HandleError> {
@@ -106,32 +92,4 @@ impl<C: Codec> BucketHandle<C> {
 fn condition_in_cache(found: &ReadAnswer) -> Option<Condition> {
     let is_unchanged = || found.etag.map_or(Condition::Absent, |etag| Condition::Version(etag.version()));
     (found.context.0 == NO_HISTORY).then(is_unchanged)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-    use std::time::Duration;
-
-    use super::*;
-    use crate::kv::mock::MockKv;
-    use crate::kv::{Kv, ReadOptions, forward};
-
-    /// An implementation with only the required methods.
-    struct Plain(Arc<MockKv>);
-
-    impl Kv for Plain {
-        forward!([this => this.0] get, put, delete, list);
-    }
-
-    #[tokio::test]
-    async fn a_value_still_expires_if_the_store_takes_no_fixed_time() {
-        let mock = Arc::new(MockKv::default());
-        let numbers = BucketHandle::new(Plain(Arc::clone(&mock)), "numbers").unwrap().json::<u32>();
-        numbers.ttl(Duration::from_secs(3600)).put("k", &1).await.unwrap();
-
-        assert_eq!(numbers.update("k", |old| old[0] + 1).await.unwrap(), 2);
-        let found = mock.get(numbers.id("k").unwrap(), ReadOptions::default()).await.unwrap();
-        assert!(found.siblings[0].expires_at.is_some());
-    }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{MockKv, State};
 use crate::kv::index::{PageQuery, unknown_index_error};
-use crate::kv::{BuildState, Error, ErrorCode, IndexKv, IndexProgress, IndexScope, IndexSpec, IndexStatus, RangeKey};
+use crate::kv::{BuildState, Error, ErrorCode, IndexKv, IndexProgress, IndexScope, IndexSpec, IndexStatus, KeyView};
 use crate::platform::env::BoxFuture;
 use crate::protocol::index::{
     EntryCodec, IndexError, IndexId, IndexVersion, MAX_PER_BUCKET, MAX_PER_CLUSTER, Skipped, check_name,
@@ -16,7 +16,7 @@ use crate::protocol::ring::Index;
 use crate::protocol::types::Bucket;
 
 /// Returns the rows of a query among `keys`, which must have their values, by position.
-pub(super) fn rows(query: &PageQuery<'_>, keys: impl Iterator<Item = RangeKey>) -> BTreeMap<Bytes, RangeKey> {
+pub(super) fn rows(query: &PageQuery<'_>, keys: impl Iterator<Item = KeyView>) -> BTreeMap<Bytes, KeyView> {
     let mut rows = BTreeMap::new();
     for key in keys {
         rows.extend(query.rows_of(&key).into_iter().map(|(position, row)| (position, query.to_result(&key, &row))));
@@ -50,7 +50,7 @@ fn status_of(mock: &MockKv, state: &State, index: &Index) -> IndexStatus {
     let codec = EntryCodec::new(&index.spec, index.version, None);
     let mut skipped = Skipped::default();
     for key in super::list::live_keys(mock, state, &|id| id.bucket == index.bucket) {
-        for value in key.view.values.iter().flatten().filter_map(|sibling| sibling.value.as_ref()) {
+        for value in key.values.iter().flatten().filter_map(|sibling| sibling.value.as_ref()) {
             codec.rows(&value.bytes, value.content_type.as_deref(), &mut skipped);
         }
     }

@@ -7,39 +7,35 @@ use crate::kv::convert::etag_of;
 use crate::kv::folders::FolderWalk;
 use crate::kv::index::{PageQuery, unknown_index_error};
 use crate::kv::mergeable::tokens_of;
-use crate::kv::{Error, KeyView, LIST_BYTES, ListCursor, ListOptions, ListRange, RangeKey, RangePage, views};
+use crate::kv::{Error, KeyPage, KeyView, LIST_BYTES, ListCursor, ListOptions, views};
 use crate::protocol::types::{Bucket, ObjectId};
 
-pub(super) fn page(
-    mock: &MockKv,
-    bucket: &Bucket,
-    range: &ListRange,
-    options: &ListOptions,
-) -> Result<RangePage, Error> {
-    if let Some(mut walk) = FolderWalk::new(bucket, range, options, LIST_BYTES)? {
-        while let Some((range, options)) = walk.next_listing() {
-            walk.add(page(mock, bucket, &range, &options)?)?;
+pub(super) fn page(mock: &MockKv, bucket: &Bucket, options: &ListOptions) -> Result<KeyPage, Error> {
+    if let Some(mut walk) = FolderWalk::new(bucket, options, LIST_BYTES)? {
+        while let Some(options) = walk.next_listing() {
+            walk.add(page(mock, bucket, &options)?)?;
         }
         return Ok(walk.finish());
     }
 
+    let range = &options.range;
     let state = mock.begin_call()?;
     read_quorum(options.r)?;
     let has_prefix = |id: &ObjectId| id.bucket == *bucket && id.key.as_bytes().starts_with(&options.prefix);
     if let Some(query) = &range.index {
         let index = state.buckets.index(bucket, &query.name).ok_or_else(|| unknown_index_error(bucket, &query.name))?;
-        let query = PageQuery::new(index, state.buckets.delimiter(bucket), query, range, options)?;
+        let query = PageQuery::new(index, state.buckets.delimiter(bucket), query, options)?;
         indexes::check_complete(mock, &state, index)?;
         let rows = indexes::rows(&query, live_keys(mock, &state, &has_prefix));
         return fill(&state, rows, options, |position| query.cursor_after(position)).without_gaps(bucket);
     }
-    let after = range.resume_after(bucket, options)?;
+
+    let after = options.resume_after(bucket)?;
     let in_scope = |id: &ObjectId| {
         let key = id.key.as_bytes();
         has_prefix(id) && range.contains(key) && range.position_of(key.clone()) > after
     };
-    let mut keys =
-        live_keys(mock, &state, &in_scope).map(|key| (range.position_of(key.view.key.as_bytes().clone()), key));
+    let mut keys = live_keys(mock, &state, &in_scope).map(|key| (range.position_of(key.key.as_bytes().clone()), key));
     let rows = std::iter::from_fn(|| if range.reverse { keys.next_back() } else { keys.next() });
     fill(&state, rows, options, |position| range.cursor_after(bucket, &options.prefix, position))
         .check_gaps(bucket, options)
@@ -50,7 +46,7 @@ pub(super) fn live_keys(
     mock: &MockKv,
     state: &State,
     in_scope: &dyn Fn(&ObjectId) -> bool,
-) -> impl DoubleEndedIterator<Item = RangeKey> {
+) -> impl DoubleEndedIterator<Item = KeyView> {
     let now = state.wall;
     let objects = state.objects.iter().filter(move |(id, _)| in_scope(id));
     let objects = objects.map(move |(id, object)| {
@@ -62,19 +58,18 @@ pub(super) fn live_keys(
     objects.chain(registers).filter(|(_, (shown, ..))| !shown.is_empty()).map(|(id, (mut shown, etag, context))| {
         let siblings = u32::try_from(shown.len()).unwrap_or(u32::MAX);
         shown.retain(|sibling| sibling.value.is_some());
-        let view = KeyView { key: id.key.clone(), etag, siblings, values: Some(shown) };
-        RangeKey { view, context: Some(context), term: None }
+        KeyView { key: id.key.clone(), etag, siblings, values: Some(shown), context: Some(context), term: None }
     })
 }
 
 /// Builds a page from the first rows, each of which comes with its position.
 fn fill(
     state: &State,
-    rows: impl IntoIterator<Item = (Bytes, RangeKey)>,
+    rows: impl IntoIterator<Item = (Bytes, KeyView)>,
     options: &ListOptions,
     cursor_after: impl FnOnce(Bytes) -> ListCursor,
-) -> RangePage {
-    let mut page = RangePage { gaps: state.gaps.clone(), layout: 1, ..RangePage::default() };
+) -> KeyPage {
+    let mut page = KeyPage { gaps: state.gaps.clone(), layout: 1, ..KeyPage::default() };
     let mut bytes = 0;
     let mut last = None;
     for (position, mut key) in rows {
@@ -83,7 +78,7 @@ fn fill(
             break;
         }
         if !options.values {
-            key.view.values = None;
+            key.values = None;
             key.context = None;
         }
         bytes += key.bytes();

@@ -10,6 +10,7 @@ use serde_json::json;
 
 use crate::kv::admin::LevelValue;
 use crate::kv::batch::{BatchResult, MAX_BATCH_OPS, Operation};
+use crate::kv::cache::OnMiss;
 use crate::kv::wire::date;
 use crate::kv::wire::{
     EnvelopeSibling, MAX_IDEMPOTENCY_KEY, MAX_META, ProblemDocument, from_base64, parse_etag, to_base64,
@@ -285,6 +286,7 @@ impl OperationDocument {
             explain: defaults.explain,
             sloppy: self.sloppy.or(defaults.said_sloppy).unwrap_or(defaults.sloppy),
             floor: self.floor.clone(),
+            on_miss: OnMiss::Report,
             trace: defaults.trace,
         })
     }
@@ -594,6 +596,7 @@ impl ResultDocument {
             floor: self.floor?,
             etag,
             counted: self.replicas?,
+            cache: None,
             explain: self.explain,
         })
     }

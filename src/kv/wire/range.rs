@@ -6,7 +6,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::{EnvelopeSibling, from_base64, parse_etag, to_base64};
-use crate::kv::{ContextToken, KeyGap, KeyView, ListCursor, RangeKey};
+use crate::kv::{ContextToken, KeyGap, KeyView, ListCursor};
 use crate::protocol::types::Key;
 
 /// A key in a list, as JSON.
@@ -52,15 +52,9 @@ impl From<&KeyView> for KeyDocument {
             etag: view.etag.to_string(),
             siblings: view.siblings,
             values: view.values.as_ref().map(|values| values.iter().map(EnvelopeSibling::from).collect()),
-            context: None,
-            term: None,
+            context: view.context.clone(),
+            term: view.term.clone(),
         }
-    }
-}
-
-impl From<&RangeKey> for KeyDocument {
-    fn from(key: &RangeKey) -> Self {
-        Self { context: key.context.clone(), term: key.term.clone(), ..Self::from(&key.view) }
     }
 }
 
@@ -73,13 +67,8 @@ impl KeyDocument {
             Some(values) => Some(values.into_iter().map(EnvelopeSibling::view).collect::<Option<_>>()?),
         };
         let key = Key::new(from_base64(&self.key_b64)?).ok()?;
-        Some(KeyView { key, etag: parse_etag(&self.etag)?, siblings: self.siblings, values })
-    }
-
-    /// Decodes the entry with its context and term. Returns `None` if a field is malformed.
-    #[cfg(feature = "client")]
-    pub(crate) fn decode(mut self) -> Option<RangeKey> {
-        Some(RangeKey { context: self.context.take(), term: self.term.take(), view: self.view()? })
+        let etag = parse_etag(&self.etag)?;
+        Some(KeyView { key, etag, siblings: self.siblings, values, context: self.context, term: self.term })
     }
 }
 

@@ -1,77 +1,54 @@
 //! Implements [`Kv`] and [`AtomicKv`] for a node: observes each request, and passes it to its service.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::fleet_gate::StoreAccess;
-use super::folders::list_with_folders;
 use super::observation::{Metric, Observation, observe};
 use super::transactions::{self, TransactionOptions};
-use super::{describe, elements};
+use super::{describe, list};
 use crate::datatypes::atomic::{Applied, Operation};
 use crate::datatypes::btree::Pages;
-use crate::dynamo::coordinator::ListMode;
 use crate::features::transactions::Timing;
 use crate::kv::atomic::{AtomicKv, Backlog, Body, Output};
-use crate::kv::cache::{CacheKv, OnMiss};
+use crate::kv::cache::{Lease, LeaseUpdate, OnMiss};
+use crate::kv::keyspace::Keyspace as _;
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::kv::usage::{Effect, Request, Target};
 use crate::kv::{
-    BucketDefaults, ChangeOptions, ChangePage, ElementPage, Error, Kv, ListOptions, ListRange, RangePage, ReadAnswer,
-    ReadOptions, Value, WriteAnswer, WriteRequest, writes_through_submit,
+    BucketChange, BucketDefaults, ChangeOptions, ChangePage, Confirmation, Error, IndexKv, KeyPage, Kv, ListOptions,
+    ReadAnswer, ReadOptions, WatchKv, WriteAnswer, WriteRequest,
 };
 use crate::node::Node;
 use crate::node::buckets::api::{ensure_settings, replace_settings, request_defaults};
 use crate::node::buckets::confirmation;
 use crate::node::buckets::locks;
-use crate::platform::env::BoxFuture;
+use crate::platform::env::{BoxFuture, Env};
 use crate::platform::request::RequestContext;
 use crate::protocol::causality::clock_verdict::ClusterTime;
 use crate::protocol::ring::Release;
 use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Bucket, ObjectId, Trace};
 
-#[deny(clippy::missing_trait_methods)]
 impl Kv for Node {
     fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
-        self.with_services(move |services| {
-            services.requests.dispatch_read(id, options, OnMiss::Report, |read| read.answer)
+        self.with_services(move |services| match options.on_miss {
+            OnMiss::Report => services.requests.dispatch_read(id, options),
+            OnMiss::Lease => services.requests.read_or_lease(id, options),
         })
-    }
-
-    fn as_cache(&self) -> Option<&dyn CacheKv> {
-        Some(self)
-    }
-
-    fn as_indexes(&self) -> Option<&dyn crate::kv::IndexKv> {
-        Some(self)
-    }
-
-    fn as_watch(&self) -> Option<&dyn crate::kv::WatchKv> {
-        Some(self)
     }
 
     fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         self.with_services(move |services| services.requests.submit(request))
     }
 
-    writes_through_submit!();
-
-    crate::kv::lists_through_range!();
-
-    fn list_range(
-        &self,
-        bucket: Bucket,
-        range: ListRange,
-        options: ListOptions,
-    ) -> BoxFuture<'_, Result<RangePage, Error>> {
+    fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
         self.with_services(move |services| {
-            let request = describe::list(&services.state, &bucket, &range, &options);
+            let request = describe::list(&services.state, &bucket, &options);
             observe(&services.state, request, Some(Metric::Listing), false, move |trace| {
-                let options = ListOptions { trace, ..options };
-                Box::pin(async move {
-                    let mode = if range.repairs_deletes { ListMode::WithDisputed } else { ListMode::WithoutExpired };
-                    list_with_folders(&services.requests, &bucket, &range, options, mode).await
-                })
+                Box::pin(async move { list::page(&services.requests, &bucket, ListOptions { trace, ..options }).await })
             })
         })
     }
@@ -82,36 +59,6 @@ impl Kv for Node {
             let request = Request { wait: options.wait, trace: options.trace, ..request };
             observe(&services.state, request, None, false, move |trace| {
                 Box::pin(services.requests.changes(bucket, ChangeOptions { trace, ..options }))
-            })
-        })
-    }
-
-    fn elements(
-        &self,
-        id: ObjectId,
-        cursor: Option<String>,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<ElementPage, Error>> {
-        self.with_services(move |services| {
-            let request = describe::on_key("elements", Effect::Read, &id);
-            observe(&services.state, request, None, false, move |_| {
-                Box::pin(elements::read(&services.requests.atomic, id, cursor, timeout))
-            })
-        })
-    }
-
-    fn append_elements(
-        &self,
-        id: ObjectId,
-        value: Value,
-        offset: u64,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<(), Error>> {
-        self.with_services(move |services| {
-            let request = describe::on_key("append elements", Effect::Write, &id);
-            let request = Request { sent: request.sent + value.bytes.len(), ..request };
-            observe(&services.state, request, None, false, move |_| {
-                Box::pin(elements::append(&services.requests.atomic, id, value, offset, timeout))
             })
         })
     }
@@ -136,20 +83,32 @@ impl Kv for Node {
         })
     }
 
-    fn configure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(replace_settings(self, bucket, settings))
+    fn change_bucket(&self, bucket: Bucket, change: BucketChange) -> BoxFuture<'_, Result<Confirmation, Error>> {
+        match change {
+            BucketChange::Ensure(named) => Box::pin(async move { ensure_settings(self, &bucket, &named).await }),
+            BucketChange::Replace(settings) => Box::pin(replace_settings(self, bucket, settings)),
+        }
     }
 
-    fn ensure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move { ensure_settings(self, &bucket, &settings).await.map(|result| result.log(&bucket)) })
+    fn update_lease(&self, id: ObjectId, lease: Lease, update: LeaseUpdate) -> BoxFuture<'static, Result<(), Error>> {
+        let services = Arc::clone(&self.services());
+        Box::pin(async move { services.requests.update_lease(id, lease, update).await })
     }
 
-    fn ensure_and_confirm_bucket(
-        &self,
-        bucket: Bucket,
-        settings: serde_json::Value,
-    ) -> BoxFuture<'_, Result<crate::kv::Confirmation, Error>> {
-        Box::pin(async move { ensure_settings(self, &bucket, &settings).await })
+    fn as_watch(&self) -> Option<&dyn WatchKv> {
+        Some(self)
+    }
+
+    fn as_indexes(&self) -> Option<&dyn IndexKv> {
+        Some(self)
+    }
+
+    fn local_hit(&self, bucket: &Bucket, key: &[u8]) -> Option<Bytes> {
+        self.local_hit_if(bucket, key, |_| true)
+    }
+
+    fn environment(&self) -> Env {
+        self.env().clone()
     }
 }
 

@@ -1,6 +1,5 @@
 //! Requests to cache buckets, and the cache's access to this node's store.
 
-use std::future::ready;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use crate::dynamo::replica::Change;
 use crate::features::atomic::AtomicPlan;
 use crate::features::cache::{CacheBucket, CacheHost, Source};
 use crate::kv::admin::BucketRules;
-use crate::kv::cache::{CacheOutcome, CacheRead, CacheStatus, OnMiss};
+use crate::kv::cache::{CacheOutcome, CacheStatus};
 use crate::kv::context_read::{implies, readable, without_waiting_for_repair};
 use crate::kv::{
     Error, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions, WriteRequest,
@@ -43,37 +42,38 @@ impl CacheRequests {
         self.node.cache.serve(&self.node.replica, WeakHost(Arc::downgrade(self)));
     }
 
-    pub(super) fn read_locally(&self, bucket: &CacheBucket, id: &ObjectId, options: &ReadOptions) -> Option<CacheRead> {
-        if !options.r.is_one() || self.node.is_draining() || self.node.peers.degradation().misses_layout() {
+    /// Answers a read from this node's own fresh entry, if the read's level allows that.
+    pub(super) fn local_hit(&self, bucket: &CacheBucket, id: &ObjectId, options: &ReadOptions) -> Option<ReadAnswer> {
+        if !options.r.is_one() || !serves_local_hits(&self.node) {
             return None;
         }
-        self.node.cache.read_local(bucket, &id.key, options.floor.as_ref())
+        self.node.cache.local_answer(bucket, &id.key, options.floor.as_ref())
     }
 
-    pub(super) fn read(
+    /// Answers a read from this node's entry, or else from the key's owners, or else from the backing bucket.
+    pub(super) async fn read(
         &self,
         bucket: Arc<CacheBucket>,
         id: ObjectId,
         options: ReadOptions,
-        on_miss: OnMiss,
-    ) -> BoxFuture<'_, Result<CacheRead, Error>> {
-        let cache = &self.node.cache;
-        if let Some(hit) = self.read_locally(&bucket, &id, &options) {
-            return Box::pin(ready(Ok(hit)));
+    ) -> Result<ReadAnswer, Error> {
+        if let Some(hit) = self.local_hit(&bucket, &id, &options) {
+            return Ok(hit);
         }
 
-        Box::pin(async move {
+        // Boxed, so that a hit does not pay for the state of a miss.
+        Box::pin(async {
             self.node.wait_while_paused().await;
             let time = self.node.env.time_limit(options.timeout);
             ensure_cache_serving(&self.node, &bucket, &id.bucket)?;
-            if let Some(read) = cache.read(&bucket, &id.key, &options, on_miss).await? {
-                return Ok(read);
+            if let Some(answer) = self.node.cache.read(&bucket, &id.key, &options).await? {
+                return Ok(answer);
             }
 
             let answer = self.read_backing(&bucket, &id, options, time).await?;
-            let status = CacheStatus { outcome: CacheOutcome::Loaded, age: Duration::ZERO };
-            Ok(CacheRead { answer, status: Some(status), lease: None })
+            Ok(ReadAnswer { cache: Some(CacheStatus::new(CacheOutcome::Loaded)), ..answer })
         })
+        .await
     }
 
     async fn read_stored(&self, id: &ObjectId, options: ReadOptions, time: TimeLimit) -> Result<ReadAnswer, Error> {
@@ -268,6 +268,11 @@ impl CacheRequests {
 /// Returns a write's session floor, raised to `floor`.
 fn raised(options: &WriteOptions, floor: FloorToken) -> Option<FloorToken> {
     Some(options.floor.iter().fold(floor, |floor, own| floor.and(own)))
+}
+
+/// Returns whether a node may answer from its own entries. One that drains or lacks the newest layout may miss invalidations.
+pub(super) fn serves_local_hits(node: &NodeState) -> bool {
+    !node.is_draining() && !node.peers.degradation().misses_layout()
 }
 
 fn reject_durable(durable: u32, bucket: &Bucket) -> Result<(), Error> {

@@ -7,12 +7,11 @@ use bytes::Bytes;
 use crate::datatypes::atomic::Applied;
 use crate::kv::admin::ReplicasView;
 use crate::kv::atomic::Output;
-use crate::kv::cache::CacheRead;
 use crate::kv::transaction::{KeyOperation, TransactionAnswer, TransactionRequest};
 use crate::kv::usage::{Effect, Request, Target};
 use crate::kv::{
-    ChangePage, Condition, ElementPage, ListCursor, ListOptions, ListRange, Patch, RangeKey, RangePage, ReadAnswer,
-    ReadOptions, SiblingView, WriteAnswer, WriteRequest,
+    ChangePage, Condition, ElementPage, KeyPage, KeyView, ListCursor, ListOptions, Patch, ReadAnswer, ReadOptions,
+    SiblingView, WriteAnswer, WriteRequest,
 };
 use crate::node::state::NodeState;
 use crate::platform::metrics::OutcomeLabel;
@@ -71,8 +70,9 @@ pub(crate) fn write(request: &WriteRequest) -> Request {
     }
 }
 
-pub(crate) fn list(node: &NodeState, bucket: &Bucket, range: &ListRange, options: &ListOptions) -> Request {
-    let group = node.usage.meter.delimiter(bucket).and_then(|delimiter| range.common_group(&options.prefix, delimiter));
+pub(crate) fn list(node: &NodeState, bucket: &Bucket, options: &ListOptions) -> Request {
+    let group =
+        node.usage.meter.delimiter(bucket).and_then(|delimiter| options.range.common_group(&options.prefix, delimiter));
     let target = group.map_or(Target::Bucket, |group| Target::Group(Bytes::copy_from_slice(group)));
     Request { level: Some(options.r), trace: options.trace, ..Request::new("list", Effect::Read, bucket, target) }
 }
@@ -116,20 +116,6 @@ impl Response for ReadAnswer {
     }
 }
 
-impl Response for CacheRead {
-    fn bytes(&self) -> usize {
-        self.answer.bytes()
-    }
-
-    fn outcome(&self) -> OutcomeLabel {
-        self.answer.outcome()
-    }
-
-    fn explain(&mut self) -> Option<&mut Option<Explain>> {
-        self.answer.explain()
-    }
-}
-
 impl Response for WriteAnswer {
     fn bytes(&self) -> usize {
         bytes_of(self.siblings.iter().flatten())
@@ -140,10 +126,10 @@ impl Response for WriteAnswer {
     }
 }
 
-impl Response for RangePage {
+impl Response for KeyPage {
     fn bytes(&self) -> usize {
         let folders = self.folders.iter().map(|folder| folder.as_bytes().len());
-        self.keys.iter().map(RangeKey::bytes).chain(folders).sum()
+        self.keys.iter().map(KeyView::bytes).chain(folders).sum()
     }
 }
 

@@ -4,7 +4,6 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::TryFutureExt as _;
 use tokio::task::coop::cooperative;
 
 use super::atomic::AtomicRequests;
@@ -15,9 +14,7 @@ use super::fleet_gate::StoreAccess;
 use super::observation::{Metric, observe};
 use super::store::StoreRequests;
 use crate::datatypes::atomic::Applied;
-use crate::features::cache::CacheBucket;
 use crate::features::feed::FeedHost;
-use crate::kv::cache::{CacheRead, OnMiss};
 use crate::kv::{ChangeOptions, ChangePage, Error, ReadAnswer, ReadOptions, views};
 use crate::node::buckets::catalog::Catalog;
 use crate::node::buckets::changes::BucketChanges;
@@ -46,62 +43,50 @@ impl Requests {
         Self { node: Arc::clone(node), catalog: catalog.clone(), atomic, store, caches }
     }
 
-    /// Observes and answers a client's read. `from_cache` converts the result of a cache bucket.
-    pub(crate) fn dispatch_read<T: Response + From<ReadAnswer>>(
-        &self,
-        id: ObjectId,
-        options: ReadOptions,
-        on_miss: OnMiss,
-        from_cache: impl FnOnce(CacheRead) -> T + Send + 'static,
-    ) -> BoxFuture<'_, Result<T, Error>> {
+    /// Observes a client's read, and passes it to the service for its kind of bucket.
+    pub(super) fn dispatch_read(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
         let cache = self.node.cache.bucket(&id.bucket);
-        if let Some(hit) = cache.as_ref().and_then(|cache| self.quick_hit(cache, &id, &options)) {
-            // A loop of hits must let the invalidations on its thread run.
-            return Box::pin(cooperative(ready(Ok(from_cache(hit)))));
+
+        // An observation would cost more than a local hit itself. A loop of hits must let the invalidations on its thread
+        // run, so every read of a cache is cooperative.
+        if let Some(cache) = &cache
+            && !self.needs_observation(&id.bucket, &options)
+            && let Some(hit) = self.caches.local_hit(cache, &id, &options)
+        {
+            let key = id.key.as_bytes();
+            let bytes = (key.len() + hit.bytes()) as u64;
+            self.node.usage.meter.count_hits(&id.bucket, 1, bytes);
+            self.node.usage.meter.sample_hit(&id.bucket, key, bytes);
+            return Box::pin(cooperative(ready(Ok(hit))));
         }
 
         let metric = cache.is_none().then_some(Metric::Read(options.r));
         observe(&self.node, describe::read(&id, &options), metric, options.explain, move |trace| {
             let options = ReadOptions { trace, ..options };
             match cache {
-                Some(cache) => Box::pin(cooperative(self.caches.read(cache, id, options, on_miss).map_ok(from_cache))),
-                None => Box::pin(self.read_store(id, options, on_miss)),
+                Some(cache) => Box::pin(cooperative(self.caches.read(cache, id, options))),
+                None => Box::pin(self.read_store(id, options)),
             }
         })
     }
 
-    /// Answers a read from this node's cache, if counting it is all that an observation would do.
-    fn quick_hit(&self, cache: &CacheBucket, id: &ObjectId, options: &ReadOptions) -> Option<CacheRead> {
-        let meter = &self.node.usage.meter;
-        let is_plain = |context: &RequestContext| {
-            context.metering == Metering::New && !meter.is_limited(&context.client, &id.bucket)
+    /// Returns whether observing a read would do more than count it: limit its rate, trace it, or treat it as a part of another.
+    fn needs_observation(&self, bucket: &Bucket, options: &ReadOptions) -> bool {
+        let is_metered = |context: &RequestContext| {
+            context.metering != Metering::New || self.node.usage.meter.is_limited(&context.client, bucket)
         };
-        let is_plain =
-            RequestContext::read(|own| Some(is_plain(own))).unwrap_or_else(|| is_plain(&RequestContext::default()));
-        if !is_plain || options.explain || are_spans_enabled() {
-            return None;
-        }
-
-        let hit = self.caches.read_locally(cache, id, options)?;
-        let key = id.key.as_bytes();
-        let bytes = (key.len() + hit.bytes()) as u64;
-        meter.count_hits(&id.bucket, 1, bytes);
-        meter.sample_hit(&id.bucket, key, bytes);
-        Some(hit)
+        RequestContext::read(|own| Some(is_metered(own))).unwrap_or_else(|| is_metered(&RequestContext::default()))
+            || options.explain
+            || are_spans_enabled()
     }
 
-    pub(super) async fn read_store<T: From<ReadAnswer>>(
-        &self,
-        id: ObjectId,
-        options: ReadOptions,
-        on_miss: OnMiss,
-    ) -> Result<T, Error> {
+    pub(super) async fn read_store(&self, id: ObjectId, options: ReadOptions) -> Result<ReadAnswer, Error> {
         self.node.wait_while_paused().await;
         let time = self.node.env.time_limit(options.timeout);
         if self.catalog.is_linearizable(&id.bucket) {
-            Box::pin(self.atomic.read(&id, &options, time, on_miss)).await.map(T::from)
+            Box::pin(self.atomic.read(&id, &options, time)).await
         } else {
-            self.store.read_and_sign(&id, &options, time, views).await.map(T::from)
+            self.store.read_and_sign(&id, &options, time, views).await
         }
     }
 

@@ -3,16 +3,59 @@
 use std::time::Duration;
 
 use super::atomic::AtomicRequests;
+use super::describe;
+use super::observation::observe;
 use crate::datatypes::atomic::{Action, Applied, Entry, Operation, Rejection};
 use crate::datatypes::btree::Pages;
 use crate::datatypes::redis::{ValueType, is_summary, parts};
 use crate::kv::atomic::value_of;
 use crate::kv::transaction::not_linearizable_error;
+use crate::kv::usage::{Effect, Request};
 use crate::kv::wire::{from_base64, to_base64};
 use crate::kv::{ElementPage, Error, ErrorCode, Value};
+use crate::node::Node;
 use crate::node::buckets::locks;
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::ObjectId;
+
+impl Node {
+    /// Reads a page of the Redis collection under a key of a linearizable bucket, starting at the cursor of an earlier page.
+    /// The pages have every element that is present throughout. If the key has no collection, it fails with
+    /// [`ErrorCode::PreconditionFailed`].
+    pub async fn elements(
+        &self,
+        id: ObjectId,
+        cursor: Option<String>,
+        timeout: Duration,
+    ) -> Result<ElementPage, Error> {
+        self.with_services(move |services| {
+            let request = describe::on_key("elements", Effect::Read, &id);
+            observe(&services.state, request, None, false, move |_| {
+                Box::pin(read(&services.requests.atomic, id, cursor, timeout))
+            })
+        })
+        .await
+    }
+
+    /// Adds the elements of an [`ElementPage`] to an existing collection of their type. A list must have `offset` elements,
+    /// so that a retry adds them once.
+    pub async fn append_elements(
+        &self,
+        id: ObjectId,
+        value: Value,
+        offset: u64,
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        self.with_services(move |services| {
+            let request = describe::on_key("append elements", Effect::Write, &id);
+            let request = Request { sent: request.sent + value.bytes.len(), ..request };
+            observe(&services.state, request, None, false, move |_| {
+                Box::pin(append(&services.requests.atomic, id, value, offset, timeout))
+            })
+        })
+        .await
+    }
+}
 
 /// Converts the result of a linearizable read to what a client sees.
 pub(super) async fn assemble(
@@ -34,7 +77,7 @@ fn check_bucket(atomic: &AtomicRequests, id: &ObjectId) -> Result<u64, Error> {
     Ok(atomic.catalog.rules_of(&id.bucket).max_value)
 }
 
-pub(super) async fn read(
+async fn read(
     atomic: &AtomicRequests,
     id: ObjectId,
     cursor: Option<String>,
@@ -60,7 +103,7 @@ pub(super) async fn read(
     Ok(ElementPage { value, count: part.count as u64, cursor: part.next.map(|next| to_base64(&next)) })
 }
 
-pub(super) async fn append(
+async fn append(
     atomic: &AtomicRequests,
     id: ObjectId,
     value: Value,

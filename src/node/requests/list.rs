@@ -13,12 +13,12 @@ use super::query::QueryPage;
 use crate::datatypes::atomic::Register;
 use crate::datatypes::redis::paged;
 use crate::dynamo::coordinator::{FoundKey, GroupPage, GroupRead, ListMode, ListPlan, PlannedGap, time_left};
-use crate::kv::cache::OnMiss;
+use crate::kv::folders::FolderWalk;
 use crate::kv::index::{PageQuery, unknown_index_error};
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{
-    ContextToken, ETag, Error, ErrorCode, KeyGap, KeyView, LIST_BYTES, ListOptions, Outcome, RangeKey, RangePage,
-    ReadAnswer, ReadOptions, ReplicaReport, SMALL_PAGE_BYTES, SiblingView, views,
+    ContextToken, ETag, Error, ErrorCode, KeyGap, KeyPage, KeyView, LIST_BYTES, ListOptions, Outcome, ReadOptions,
+    ReplicaReport, SMALL_PAGE_BYTES, SiblingView, views,
 };
 use crate::node::buckets::indexes::find_missed_index;
 use crate::protocol::causality::TokenKeys;
@@ -29,13 +29,34 @@ use crate::protocol::types::{Bucket, Digest, Key, ListRange, Mono, ObjectId, Tra
 /// Number of keys of a page that are read or assembled at once.
 pub(super) const CONCURRENT_READS: usize = 8;
 
-pub(super) async fn list_range(
+/// Lists a client's page. One with folders takes several listings, and ends early after half its timeout.
+pub(super) async fn page(requests: &Requests, bucket: &Bucket, options: ListOptions) -> Result<KeyPage, Error> {
+    let mode = if options.range.repairs_deletes { ListMode::WithDisputed } else { ListMode::WithoutExpired };
+    let Some(mut walk) = FolderWalk::new(bucket, &options, page_bytes(requests, bucket, &options))? else {
+        return list_keys(requests, bucket, options, mode).await;
+    };
+
+    let clock = &requests.node.env.clock;
+    let began = clock.now();
+    let mut timeout = options.timeout;
+    while let Some(listing) = walk.next_listing() {
+        walk.add(Box::pin(list_keys(requests, bucket, ListOptions { timeout, ..listing }, mode)).await?)?;
+
+        timeout = options.timeout.saturating_sub(clock.now().since(began));
+        if timeout < options.timeout / 2 {
+            break;
+        }
+    }
+    Ok(walk.finish())
+}
+
+/// Lists a page without folders.
+pub(super) async fn list_keys(
     requests: &Requests,
     bucket: &Bucket,
-    range: &ListRange,
     options: ListOptions,
     mode: ListMode,
-) -> Result<RangePage, Error> {
+) -> Result<KeyPage, Error> {
     let node = &requests.node;
     node.wait_while_paused().await;
     node.ensure_serving()?;
@@ -45,17 +66,17 @@ pub(super) async fn list_range(
     let is_time_unknown = time.known().is_none();
     let wants_values = options.values;
     let options = ListOptions { values: wants_values || is_time_unknown, ..options };
-    let mut page = list_at(requests, bucket, range, options, mode, time.earliest()).await?;
+    let mut page = list_at(requests, bucket, options, mode, time.earliest()).await?;
     if !is_time_unknown {
         return Ok(page);
     }
 
     for key in &mut page.keys {
-        if key.view.values.iter().flatten().any(|value| value.expires_at.is_some()) {
+        if key.values.iter().flatten().any(|value| value.expires_at.is_some()) {
             return Err(Error::unconfirmed_clock());
         }
         if !wants_values {
-            key.view.values = None;
+            key.values = None;
             key.context = None;
         }
     }
@@ -65,14 +86,13 @@ pub(super) async fn list_range(
 async fn list_at(
     requests: &Requests,
     bucket: &Bucket,
-    range: &ListRange,
     options: ListOptions,
     mode: ListMode,
     now: Wall,
-) -> Result<RangePage, Error> {
+) -> Result<KeyPage, Error> {
     let node = &requests.node;
     let token_keys = node.ensure_serving()?;
-    if let Some(query) = &range.index
+    if let Some(query) = &options.range.index
         && node.newest_layout()?.index(bucket, &query.name).is_none()
     {
         Box::pin(find_missed_index(node, bucket, &query.name, options.timeout)).await?;
@@ -81,12 +101,12 @@ async fn list_at(
     // Taken first: after a purge, a context of the older generation replaces nothing.
     let layout = node.newest_layout()?;
     let settings = layout.settings(bucket);
-    let query = range.index.as_deref().map(|query| {
+    let query = options.range.index.as_deref().map(|query| {
         let index = layout.index(bucket, &query.name).ok_or_else(|| unknown_index_error(bucket, &query.name))?;
-        PageQuery::new(index, settings.delimiter().map(Delimiter::byte), query, range, &options)
+        PageQuery::new(index, settings.delimiter().map(Delimiter::byte), query, &options)
     });
     let query = query.transpose()?;
-    let after = query.as_ref().map_or_else(|| range.resume_after(bucket, &options), |query| Ok(query.after.clone()))?;
+    let after = query.as_ref().map_or_else(|| options.resume_after(bucket), |query| Ok(query.after.clone()))?;
 
     if let Some(cache) = node.cache.bucket(bucket) {
         let advice = cache.backing().map(|backing| format!(", or list {backing} for all keys")).unwrap_or_default();
@@ -95,8 +115,9 @@ async fn list_at(
         );
         return Err(Error::bad_parameter(detail));
     }
-    let bytes = page_bytes(requests, bucket, range, &options);
-    let ListOptions { prefix, limit, values, r, allow_gaps, timeout, trace, .. } = options;
+
+    let bytes = page_bytes(requests, bucket, &options);
+    let ListOptions { prefix, ref range, limit, values, r, allow_gaps, timeout, trace, .. } = options;
     let r = if settings.kind() == BucketKind::Linearizable {
         r.for_linearizable_listing(settings.effective_n(&layout))
     } else {
@@ -145,26 +166,26 @@ async fn list_at(
     if let Some(GroupPage { keys, upto, layout }) = GroupRead::page(coordinator, &plan, range).await? {
         admitted.confirm()?;
         node.metrics.lists.keys.inc_by(keys.len() as u64);
-        return Ok(RangePage { layout, ..builder.build(keys, upto).await? });
+        return Ok(KeyPage { layout, ..builder.build(keys, upto).await? });
     }
 
     let page = coordinator.list_keys(&plan, range, mode).await?;
     admitted.confirm()?;
     let gaps = page.gaps.into_iter().map(to_gap).collect();
-    let outline = RangePage { gaps, layout: page.layout, ..RangePage::default() };
-    let RangePage { gaps, layout, .. } = if allow_gaps { outline } else { outline.without_gaps(bucket)? };
+    let outline = KeyPage { gaps, layout: page.layout, ..KeyPage::default() };
+    let KeyPage { gaps, layout, .. } = if allow_gaps { outline } else { outline.without_gaps(bucket)? };
 
     let keys = page
         .keys
         .into_iter()
         .map(|(position, found)| (position, Some(found).filter(|found| found.siblings > 0)))
         .collect();
-    Ok(RangePage { gaps, layout, ..builder.build(keys, page.upto).await? })
+    Ok(KeyPage { gaps, layout, ..builder.build(keys, page.upto).await? })
 }
 
 /// Returns the size of keys and values at which a page ends.
-pub(super) fn page_bytes(requests: &Requests, bucket: &Bucket, range: &ListRange, options: &ListOptions) -> usize {
-    if range.has_small_pages(options, requests.catalog.group_by(bucket)) { SMALL_PAGE_BYTES } else { LIST_BYTES }
+fn page_bytes(requests: &Requests, bucket: &Bucket, options: &ListOptions) -> usize {
+    if options.has_small_pages(requests.catalog.group_by(bucket)) { SMALL_PAGE_BYTES } else { LIST_BYTES }
 }
 
 fn to_gap(PlannedGap { partitions, silent }: PlannedGap) -> KeyGap {
@@ -187,7 +208,7 @@ pub(super) struct PageBuilder<'a> {
 
 impl PageBuilder<'_> {
     /// Ends the page before `upto` if those reads take too many bytes or too long.
-    async fn build(&self, listed: Vec<(Bytes, Option<FoundKey>)>, mut upto: Option<Bytes>) -> Result<RangePage, Error> {
+    async fn build(&self, listed: Vec<(Bytes, Option<FoundKey>)>, mut upto: Option<Bytes>) -> Result<KeyPage, Error> {
         let mut keys = Vec::with_capacity(listed.len());
         if listed.iter().all(|(_, found)| found.as_ref().is_some_and(|found| root_state(found).is_none())) {
             for (position, found) in listed {
@@ -200,7 +221,7 @@ impl PageBuilder<'_> {
             let mut bytes = 0;
             while let Some(read) = reads.next().await {
                 let (position, key) = read?;
-                bytes += key.as_ref().map_or(0, RangeKey::value_bytes);
+                bytes += key.as_ref().map_or(0, KeyView::value_bytes);
                 keys.extend(key);
                 if bytes >= self.plan.bytes || self.time_left() < self.plan.timeout / 4 {
                     upto = Some(position);
@@ -210,7 +231,7 @@ impl PageBuilder<'_> {
         }
 
         let cursor = upto.map(|position| self.range.cursor_after(&self.plan.bucket, &self.plan.prefix, position));
-        Ok(RangePage { keys, cursor, ..RangePage::default() })
+        Ok(KeyPage { keys, cursor, ..KeyPage::default() })
     }
 
     fn read_timeout(&self) -> Duration {
@@ -226,7 +247,7 @@ impl PageBuilder<'_> {
         Ok(ObjectId::new(self.plan.bucket.clone(), key))
     }
 
-    pub(super) fn describe(&self, id: ObjectId, found: &FoundKey) -> RangeKey {
+    pub(super) fn describe(&self, id: ObjectId, found: &FoundKey) -> KeyView {
         let object = if self.plan.values { found.object.as_ref() } else { None };
         let context = object.and_then(|object| {
             if object.is_register() {
@@ -241,17 +262,18 @@ impl PageBuilder<'_> {
             }
         });
 
-        let view = KeyView {
+        KeyView {
             key: id.key,
             etag: ETag { digest: found.digest, expired: found.expired as usize },
             siblings: found.siblings,
             values: object.map(|object| live(views(object, self.plan.now))),
-        };
-        RangeKey { view, context, term: None }
+            context,
+            term: None,
+        }
     }
 
     /// Returns a key after any further read that it needs, or `None` if that finds it deleted.
-    async fn complete(&self, position: Bytes, found: Option<FoundKey>) -> Result<(Bytes, Option<RangeKey>), Error> {
+    async fn complete(&self, position: Bytes, found: Option<FoundKey>) -> Result<(Bytes, Option<KeyView>), Error> {
         let id = self.id_at(position.clone())?;
         let Some(found) = found else { return Ok((position, self.read(id).await?)) };
         let mut key = self.describe(id.clone(), &found);
@@ -260,20 +282,20 @@ impl PageBuilder<'_> {
             let version = state.version;
             let read = elements::assemble(&self.requests.atomic, &id, state.into_read(), self.read_timeout()).await?;
             if read.version != version {
-                key.view.etag = read.version.into();
+                key.etag = read.version.into();
                 key.context = None;
             }
-            key.view.values = Some(read.into_read_answer(Default::default(), None).siblings);
+            key.values = Some(read.into_read_answer(Default::default(), None).siblings);
         }
-        Ok((position, Some(key).filter(|key| key.view.values.as_ref().is_none_or(|values| !values.is_empty()))))
+        Ok((position, Some(key).filter(|key| key.values.as_ref().is_none_or(|values| !values.is_empty()))))
     }
 
     /// Reads one key, which merges and repairs its copies.
-    pub(super) async fn read(&self, id: ObjectId) -> Result<Option<RangeKey>, Error> {
+    pub(super) async fn read(&self, id: ObjectId) -> Result<Option<KeyView>, Error> {
         let options =
             ReadOptions { r: self.plan.r, timeout: self.read_timeout(), trace: self.trace, ..ReadOptions::default() };
         let mut observation = Observation::of_operation(&self.requests.node, Metric::Read(options.r));
-        let mut result = Box::pin(self.requests.read_store::<ReadAnswer>(id.clone(), options, OnMiss::Report)).await;
+        let mut result = Box::pin(self.requests.read_store(id.clone(), options)).await;
         observation.end(&mut result, false);
         let answer = result?;
 
@@ -286,7 +308,7 @@ impl PageBuilder<'_> {
         // A linearizable key that was read from a minority has no ETag. This one matches no condition.
         let etag = answer.etag.unwrap_or(ETag { digest: Digest([0; _]), expired: 0 });
         let values = self.plan.values.then(|| live(answer.siblings));
-        Ok(Some(RangeKey { view: KeyView { key: id.key, etag, siblings, values }, context, term: None }))
+        Ok(Some(KeyView { key: id.key, etag, siblings, values, context, term: None }))
     }
 }
 

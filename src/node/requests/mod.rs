@@ -9,7 +9,6 @@ pub(super) mod describe;
 pub(super) mod dispatch;
 mod elements;
 mod fleet_gate;
-mod folders;
 mod growth;
 mod keyspace;
 mod list;

@@ -48,6 +48,26 @@ pub trait Clock: Send + Sync + 'static {
     fn sleep(&self, time: Duration) -> BoxFuture<'static, ()>;
 }
 
+/// A reading of both clocks, which measures time that includes a sleep of the machine.
+///
+/// The monotonic clock may stand still during a sleep, and the wall clock can be set back. A bound on an age therefore
+/// uses whichever has advanced more.
+#[derive(Clone, Copy)]
+pub(crate) struct Moment {
+    pub(crate) mono: Mono,
+    wall: Wall,
+}
+
+impl Moment {
+    pub(crate) fn now(clock: &dyn Clock) -> Self {
+        Self { mono: clock.now(), wall: clock.wall() }
+    }
+
+    pub(crate) fn elapsed(self, clock: &dyn Clock) -> Duration {
+        clock.now().since(self.mono).max(Duration::from_millis(clock.wall().0.saturating_sub(self.wall.0)))
+    }
+}
+
 /// A node's only random number generator, so that one seed determines all its random choices.
 #[derive(Debug)]
 pub struct Entropy(Mutex<StdRng>);

@@ -6,10 +6,10 @@ use super::api::Api;
 use super::headers::{CACHE_STATUS, Headers};
 use super::params::header_text;
 use super::problem::Problem;
+use crate::kv::WriteRequest;
 use crate::kv::cache::{CacheStatus, Lease, LeaseUpdate, OnMiss};
 use crate::kv::wire::cache::{LEASE, ROLE, status_text};
-use crate::kv::{Lifetime, Value};
-use crate::protocol::types::{Bucket, ObjectId};
+use crate::protocol::types::Bucket;
 use crate::server::listener::limits::RequestLimits;
 
 fn bad_lease() -> Problem {
@@ -42,30 +42,28 @@ pub(super) fn on_miss(request: &HeaderMap) -> Result<OnMiss, Problem> {
 }
 
 /// Adds the headers of a read from a cache bucket, which has a `status`.
-pub(super) fn add_headers(headers: &mut Headers, status: Option<CacheStatus>, lease: Option<Lease>) {
+pub(super) fn add_headers(headers: &mut Headers, status: Option<CacheStatus>) {
     let Some(status) = status else { return };
     headers.text(CACHE_STATUS, status_text(status.outcome));
     headers.numbers(header::AGE, [status.age.as_secs()]);
-    if let Some(lease) = lease {
+    if let Some(lease) = status.lease {
         headers.text(HeaderName::from_static(LEASE), &lease.to_string());
     }
 }
 
-/// Handles a PUT or DELETE whose `Quorate-Lease` header is `text`. Such a request never acts as an ordinary write.
-pub(super) async fn update_lease(
-    api: &Api,
-    id: ObjectId,
-    text: &str,
-    value: Option<Value>,
-    ttl: Lifetime,
-) -> Result<(), Problem> {
+/// Fills, renews or releases the lease of a write whose `Quorate-Lease` header is `text`.
+pub(super) async fn update_lease(api: &Api, request: WriteRequest, text: &str) -> Result<(), Problem> {
+    if request.patch.is_some() || request.keep_ttl {
+        return Err(Problem::bad_parameter("Quorate-Lease applies neither to PATCH nor with keep_ttl; remove it"));
+    }
+
+    let WriteRequest { id, value, options, .. } = request;
     let (action, lease) = text.split_once(' ').ok_or_else(bad_lease)?;
     let update = match action {
-        "fill" => value.map_or(LeaseUpdate::Absent, |value| LeaseUpdate::Fill(value, ttl)),
+        "fill" => value.map_or(LeaseUpdate::Absent, |value| LeaseUpdate::Fill(value, options.ttl)),
         "renew" => LeaseUpdate::Renew,
         "release" => LeaseUpdate::Release,
         _ => return Err(bad_lease()),
     };
-    let (cache, lease) = api.kv.as_cache().zip(Lease::parse(lease)).ok_or_else(bad_lease)?;
-    Ok(cache.update_lease(id, lease, update).await?)
+    Ok(api.kv.update_lease(id, Lease::parse(lease).ok_or_else(bad_lease)?, update).await?)
 }

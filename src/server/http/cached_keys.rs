@@ -36,9 +36,9 @@ pub(super) async fn cached_keys(call: Call<'_>) -> Result<Reply, Problem> {
     let begun = call.begun;
     let trace = call.begun.trace(&call.parts.headers);
     drop(call);
-    let cache = api.kv.as_cache().ok_or_else(|| Problem::not_implemented("caching in this store"))?;
-    let (keys, cursor) =
-        cache.cached_range(bucket, range, ListOptions { trace, ..options }).await.map_err(Problem::of_read)?;
+
+    let options = ListOptions { range, trace, ..options };
+    let (keys, cursor) = api.node.cached_keys(bucket, options).await.map_err(Problem::of_read)?;
     let describe = |key: &[u8]| CachedKey { key: String::from_utf8(key.to_vec()).ok(), key_b64: to_base64(key) };
     explain::json(api, begun, &CachedKeysPage { keys: keys.iter().map(|key| describe(key)).collect(), cursor })
 }

@@ -8,7 +8,7 @@ use serde::{Serialize, Serializer};
 use crate::kv::wire::date::rfc3339;
 use crate::kv::wire::range::FolderDocument;
 use crate::kv::wire::to_base64;
-use crate::kv::{ContextToken, ETag, KeyGap, ListCursor, RangeKey, RangePage, SiblingView};
+use crate::kv::{ContextToken, ETag, KeyGap, KeyPage, KeyView, ListCursor, SiblingView};
 use crate::protocol::types::Bucket;
 
 /// A page of a compact list.
@@ -86,7 +86,7 @@ fn as_text(bytes: &[u8]) -> Option<&str> {
 }
 
 impl<'a> CompactPage<'a> {
-    pub(super) fn new(bucket: &'a Bucket, page: &'a RangePage, folders: Option<Vec<FolderDocument>>) -> Self {
+    pub(super) fn new(bucket: &'a Bucket, page: &'a KeyPage, folders: Option<Vec<FolderDocument>>) -> Self {
         Self {
             bucket: bucket.as_str(),
             keys: page.keys.iter().map(CompactKey::from).collect(),
@@ -98,16 +98,16 @@ impl<'a> CompactPage<'a> {
     }
 }
 
-impl<'a> From<&'a RangeKey> for CompactKey<'a> {
-    fn from(RangeKey { view, context, term }: &'a RangeKey) -> Self {
+impl<'a> From<&'a KeyView> for CompactKey<'a> {
+    fn from(view: &'a KeyView) -> Self {
         let key = as_text(view.key.as_bytes());
         Self {
             key,
             key_b64: key.is_none().then(|| to_base64(view.key.as_bytes())),
             etag: &view.etag,
             values: view.values.as_ref().map(|siblings| siblings.iter().filter_map(CompactValue::of).collect()),
-            context: context.as_ref(),
-            term: term.as_deref(),
+            context: view.context.as_ref(),
+            term: view.term.as_deref(),
         }
     }
 }

@@ -29,7 +29,7 @@ pub(super) async fn read(call: Call<'_>) -> Result<Reply, Problem> {
     let begun = call.begun;
     drop(call);
     api.responses.check_not_full()?;
-    let page = api.kv.elements(id, cursor, timeout).await.map_err(Problem::of_read)?;
+    let page = api.node.elements(id, cursor, timeout).await.map_err(Problem::of_read)?;
     let document =
         ElementsDocument::of(page).ok_or_else(|| Error::refused(ErrorCode::Internal, "the elements are not JSON"))?;
     explain::json(api, begun, &document)
@@ -47,7 +47,7 @@ pub(super) async fn append(call: Call<'_>) -> Result<Reply, Problem> {
     let (bytes, _guard) = bytes.ok_or_else(|| Error::refused(ErrorCode::ValueTooLarge, too_large()))?;
     let document: AppendDocument = body::parse_object(&bytes, 1)?;
     let offset = document.offset;
-    api.kv.append_elements(id, document.into_value(), offset, timeout).await?;
+    api.node.append_elements(id, document.into_value(), offset, timeout).await?;
     let mut response = Response::default();
     *response.status_mut() = StatusCode::NO_CONTENT;
     Ok(response)

@@ -26,7 +26,7 @@ use crate::kv::folders::Listed;
 use crate::kv::usage::MIN_RETRY_DELAY;
 use crate::kv::wire::range::{FolderDocument, KeyDocument, PageDocument};
 use crate::kv::wire::{LINES_TYPE, ListTrailer, TrailerLine};
-use crate::kv::{Error, ErrorCode, FEW_KEYS, GapsSeen, ListCursor, ListOptions, ListRange, MAX_PAGE_KEYS, RangePage};
+use crate::kv::{Error, ErrorCode, FEW_KEYS, GapsSeen, KeyPage, ListCursor, ListOptions, ListRange, MAX_PAGE_KEYS};
 use crate::platform::request::Continuation;
 use crate::protocol::types::{Bucket, PageSize};
 use crate::server::listener::response_budget::Reservation;
@@ -43,33 +43,36 @@ pub(super) async fn keys(call: Call<'_>) -> Result<Reply, Problem> {
     if is_count && options.allow_gaps {
         return Err(Problem::bad_parameter("a count cannot report gaps; remove count or allow_gaps"));
     }
+
     let range = ListRange { repairs_deletes: repairs_deletes(&call.parts.headers)?, ..call.query.list_range()? };
     api.wait_for_settings(&bucket).await?;
     let r = call.query.read_level(api.limits_of(&bucket).r)?;
-    let options = ListOptions { r, trace: call.begun.trace(&call.parts.headers), ..options };
+    let options = ListOptions { range, r, trace: call.begun.trace(&call.parts.headers), ..options };
     let is_compact = call.query.flag("compact")?;
     let to_head = call.parts.method == Method::HEAD;
     let begun = call.begun;
     drop(call);
+
     if is_count {
-        let count = count(api, &bucket, &range, options, limit.unwrap_or(u64::MAX)).await;
+        let count = count(api, &bucket, options, limit.unwrap_or(u64::MAX)).await;
         return explain::json(api, begun, &count.map_err(Problem::of_read)?);
     }
-    let (page, _reservation) = fetch_page(api, &bucket, &range, &options).await.map_err(Problem::of_read)?;
+
+    let (page, _reservation) = fetch_page(api, &bucket, &options).await.map_err(Problem::of_read)?;
     if !by_line {
-        let folders = range.delimiter.as_ref().map(|_| page.folders.iter().map(FolderDocument::from).collect());
+        let folders = options.range.delimiter.as_ref().map(|_| page.folders.iter().map(FolderDocument::from).collect());
         return if is_compact {
             explain::json(api, begun, &CompactPage::new(&bucket, &page, folders))
         } else {
             explain::json(api, begun, &document(&bucket, &page, folders))
         };
     }
+
     let mut answer = typed_response(Bytes::new(), LINES_TYPE);
     if !to_head {
         let lines = KeyStream {
             api: Arc::clone(api),
             bucket,
-            range,
             options,
             is_compact,
             left: limit.unwrap_or(u64::MAX),
@@ -92,19 +95,13 @@ pub(super) struct KeyCount {
 }
 
 /// Counts pages until the list ends, the count reaches `limit`, or half the timeout has passed.
-async fn count(
-    api: &Api,
-    bucket: &Bucket,
-    range: &ListRange,
-    mut options: ListOptions,
-    limit: u64,
-) -> Result<KeyCount, Error> {
+async fn count(api: &Api, bucket: &Bucket, mut options: ListOptions, limit: u64) -> Result<KeyCount, Error> {
     let began = api.env.clock.now();
     let timeout = options.timeout;
     let mut count = 0;
     loop {
         options.limit = (limit - count).min(MAX_PAGE_KEYS as u64) as usize;
-        let page = match fetch_page(api, bucket, range, &options).await {
+        let page = match fetch_page(api, bucket, &options).await {
             Err(error) if error.is_rate_limited() && count > 0 => break,
             fetched => fetched?.0,
         };
@@ -126,28 +123,32 @@ fn group_by(api: &Api, bucket: &Bucket) -> Option<char> {
 async fn fetch_page<'a>(
     api: &'a Api,
     bucket: &Bucket,
-    range: &ListRange,
     options: &ListOptions,
-) -> Result<(RangePage, Reservation<'a>), Error> {
+) -> Result<(KeyPage, Reservation<'a>), Error> {
     let fetch = |page_size, timeout| {
-        let range = ListRange { page_size, ..range.clone() };
-        let expected = if page_size == PageSize::Small { 0 } else { response_size::expected_of_page(&range, options) };
-        let list =
-            move |timeout| api.kv.list_range(bucket.clone(), range.clone(), ListOptions { timeout, ..options.clone() });
+        let expected = if page_size == PageSize::Small { 0 } else { response_size::expected_of_page(options) };
+        let list = move |timeout| {
+            let mut options = ListOptions { timeout, ..options.clone() };
+            options.range.page_size = page_size;
+            api.kv.list(bucket.clone(), options)
+        };
         api.responses.load(expected, timeout, list, response_size::of_page)
     };
-    let is_small = range.has_small_pages(options, group_by(api, bucket));
+
+    let is_small = options.has_small_pages(group_by(api, bucket));
     // Most queries have a small result, and must not wait for the memory of a large one.
-    let may_be_small = is_small || range.index.is_some() && options.cursor.is_none();
+    let may_be_small = is_small || options.range.index.is_some() && options.cursor.is_none();
     if !may_be_small {
         return fetch(PageSize::Large, options.timeout).await;
     }
+
     let began = api.env.clock.now();
     let (page, reservation) = fetch(PageSize::Small, options.timeout).await?;
     let spent = api.env.clock.now().since(began);
     if is_small || page.cursor.is_none() || page.keys.len() >= options.limit || spent > options.timeout / 4 {
         return Ok((page, reservation));
     }
+
     drop(reservation);
     let _same_request = Continuation::begin();
     match fetch(PageSize::Large, options.timeout - spent).await {
@@ -158,7 +159,7 @@ async fn fetch_page<'a>(
     }
 }
 
-fn document(bucket: &Bucket, page: &RangePage, folders: Option<Vec<FolderDocument>>) -> PageDocument {
+fn document(bucket: &Bucket, page: &KeyPage, folders: Option<Vec<FolderDocument>>) -> PageDocument {
     PageDocument {
         bucket: bucket.to_string(),
         keys: page.keys.iter().map(KeyDocument::from).collect(),
@@ -173,13 +174,12 @@ fn document(bucket: &Bucket, page: &RangePage, folders: Option<Vec<FolderDocumen
 struct KeyStream {
     api: Arc<Api>,
     bucket: Bucket,
-    range: ListRange,
     options: ListOptions,
     is_compact: bool,
     /// Number of keys remaining under the request's limit.
     left: u64,
     /// The first page, fetched before the response started.
-    page: Option<RangePage>,
+    page: Option<KeyPage>,
     gaps: GapsSeen,
     keys: u64,
 }
@@ -200,7 +200,7 @@ impl KeyStream {
                 Some(page) => Ok(page),
                 None => {
                     self.options.limit = usize::try_from(self.left).unwrap_or(MAX_PAGE_KEYS).min(self.options.limit);
-                    fetch_page(&self.api, &self.bucket, &self.range, &self.options).await.map(|(page, _)| page)
+                    fetch_page(&self.api, &self.bucket, &self.options).await.map(|(page, _)| page)
                 }
             };
             let mut page = match page {
@@ -211,14 +211,16 @@ impl KeyStream {
                 }
                 Err(error) => return self.end(text, Some(error)),
             };
+
             let listed = page.entry_count() as u64;
-            for entry in &page.take_entries(&self.range) {
+            for entry in &page.take_entries(&self.options.range) {
                 match entry {
                     Listed::Key(key) if self.is_compact => append_json_line(&mut text, &CompactKey::from(key)),
                     Listed::Key(key) => append_json_line(&mut text, &KeyDocument::from(key)),
                     Listed::Folder(folder) => append_json_line(&mut text, &FolderDocument::from(folder)),
                 }
             }
+
             self.gaps.add(&page.gaps);
             self.keys += listed;
             self.left = self.left.saturating_sub(listed);

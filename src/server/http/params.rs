@@ -154,7 +154,7 @@ impl<'a> Query<'a> {
             explain: self.explain()?,
             sloppy: self.sloppy()?.unwrap_or(default.sloppy),
             floor: floor(headers)?,
-            trace: None,
+            ..ReadOptions::default()
         })
     }
 
@@ -200,7 +200,7 @@ impl<'a> Query<'a> {
             r: self.level("r", default.r)?,
             allow_gaps: self.flag("allow_gaps")?,
             timeout: self.timeout(default.timeout)?,
-            trace: None,
+            ..default
         };
         options.check()?;
         Ok((options, limit))

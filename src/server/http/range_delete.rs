@@ -30,7 +30,8 @@ pub(super) async fn delete_keys(call: Call<'_>) -> Result<Reply, Problem> {
         return Err(Error::bad_parameter("a range delete has no conditions; omit If-Match and If-None-Match").into());
     }
     if api.node.cache_view(&bucket).is_some() {
-        let advice = api.node
+        let advice = api
+            .node
             .backing_bucket(&bucket)
             .map_or_else(|| "purge it".to_owned(), |backing| format!("delete the range in {backing}"));
         let detail = format!("{bucket} is a cache bucket, which has no range deletes; {advice} instead");
@@ -40,14 +41,14 @@ pub(super) async fn delete_keys(call: Call<'_>) -> Result<Reply, Problem> {
     let limits = api.limits_of(&bucket);
     let WriteOptions { w, sloppy, .. } = call.query.write_options(&call.parts.headers, &limits)?;
     call.query.refuse_plus()?;
-    let range = call.query.list_range()?;
     let listing = ListOptions {
+        range: call.query.list_range()?,
         r: call.query.read_level(limits.r)?,
         trace: call.begun.trace(&call.parts.headers),
         ..call.query.list_options(false)?.0
     };
     let defaults = BucketDefaults { w, sloppy, ..api.kv.bucket_defaults(bucket.clone(), listing.timeout).await? };
-    let mut deletion = RangeDelete::new(&*api.kv, bucket, range, listing, defaults)?;
+    let mut deletion = RangeDelete::new(&*api.kv, bucket, listing, defaults)?;
     let (steps, _memory) = api.bodies.work.reserve_steps(deletion.concurrency, limits.max_value, limits.max_bodies);
     deletion.concurrency = steps;
 

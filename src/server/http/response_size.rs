@@ -1,9 +1,7 @@
 //! Estimates of the memory that responses take, for the [response budget](crate::server::listener::response_budget).
 
 use crate::kv::batch::BatchResult;
-use crate::kv::{
-    ChangeOptions, ChangePage, LIST_BYTES, ListOptions, ListRange, RangeKey, RangePage, SiblingView, WriteAnswer,
-};
+use crate::kv::{ChangeOptions, ChangePage, KeyPage, KeyView, LIST_BYTES, ListOptions, SiblingView, WriteAnswer};
 use crate::protocol::types::Key;
 use crate::server::listener::response_budget::{Reservation, value_bytes};
 
@@ -49,15 +47,15 @@ pub(super) fn of_write(answer: &WriteAnswer, as_envelope: bool) -> usize {
     of_object(answer.siblings.as_deref().unwrap_or_default(), as_envelope)
 }
 
-pub(super) fn of_page(page: &RangePage) -> usize {
+pub(super) fn of_page(page: &KeyPage) -> usize {
     page.keys.iter().map(of_listed).chain(page.folders.iter().map(|folder| of_entry(folder, None))).sum()
 }
 
-fn of_listed(RangeKey { view, context, term }: &RangeKey) -> usize {
+fn of_listed(KeyView { key, values, context, term, .. }: &KeyView) -> usize {
     let term =
         term.iter().flatten().map(|field| field.as_str().map_or(NUMBER_BYTES, |text| text_size(text.as_bytes())));
     let context = context.as_ref().map_or(0, |context| context.0.len());
-    of_entry(&view.key, view.values.as_deref()) + context + term.sum::<usize>()
+    of_entry(key, values.as_deref()) + context + term.sum::<usize>()
 }
 
 pub(super) fn of_changes(page: &ChangePage) -> usize {
@@ -75,8 +73,8 @@ pub(super) const fn expected_of_changes(options: &ChangeOptions) -> usize {
 
 /// Returns the size to reserve before fetching a page. A page with values is too costly to fetch and discard, and a
 /// query always fetches them.
-pub(super) const fn expected_of_page(range: &ListRange, options: &ListOptions) -> usize {
-    if options.values || range.index.is_some() { base64_size(LIST_BYTES) } else { 0 }
+pub(super) const fn expected_of_page(options: &ListOptions) -> usize {
+    if options.values || options.range.index.is_some() { base64_size(LIST_BYTES) } else { 0 }
 }
 
 /// Returns a function that adds each result of a batch to `reservation`, and refuses a read that does not fit. The

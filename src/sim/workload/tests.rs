@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::kv::{Counted, ETag, KeyPage, ListOptions};
+use crate::kv::cache::{Lease, LeaseUpdate};
+use crate::kv::{
+    BucketChange, BucketDefaults, ChangeOptions, ChangePage, Confirmation, Counted, ETag, IndexKv, KeyPage,
+    ListOptions, TransactionAnswer, TransactionRequest, WatchKv,
+};
 use crate::platform::env::{BoxFuture, Tasks};
 use crate::protocol::causality::{MergeRules, Object, Payload, Supersedes, Write, write};
 use crate::protocol::types::sync::Mutex;
@@ -76,6 +80,7 @@ impl MemoryKv {
             floor: FloorToken(token(object.context())),
             etag: None,
             counted: Counted::default(),
+            cache: None,
             explain: None,
         }
     }
@@ -132,15 +137,46 @@ impl Kv for MemoryKv {
     fn get(&self, id: ObjectId, _: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
         Box::pin(async move { Ok(self.read(&id)) })
     }
-    fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        Box::pin(async move { self.write(id, Some(value), &options) })
+
+    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        Box::pin(async move { self.write(request.id, request.value, &request.options) })
     }
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        Box::pin(async move { self.write(id, None, &options) })
-    }
+
     fn list(&self, _: Bucket, _: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
-        Box::pin(async { Err(Error::refused(crate::kv::ErrorCode::NotYet, "the workload lists nothing")) })
+        unused()
     }
+
+    fn transact(&self, _: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
+        unused()
+    }
+
+    fn changes(&self, _: Bucket, _: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
+        unused()
+    }
+
+    fn bucket_defaults(&self, _: Bucket, _: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
+        unused()
+    }
+
+    fn change_bucket(&self, _: Bucket, _: BucketChange) -> BoxFuture<'_, Result<Confirmation, Error>> {
+        unused()
+    }
+
+    fn update_lease(&self, _: ObjectId, _: Lease, _: LeaseUpdate) -> BoxFuture<'static, Result<(), Error>> {
+        unused()
+    }
+
+    fn as_watch(&self) -> Option<&dyn WatchKv> {
+        None
+    }
+
+    fn as_indexes(&self) -> Option<&dyn IndexKv> {
+        None
+    }
+}
+
+fn unused<T>() -> BoxFuture<'static, Result<T, Error>> {
+    Box::pin(async { Err(Error::refused(crate::kv::ErrorCode::NotYet, "the workload only gets, puts and deletes")) })
 }
 
 fn options() -> Options {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::kv::admin::{Precondition};
+use quorate::kv::admin::Precondition;
 use quorate::kv::cache::CacheOutcome::{Hit, Loaded, Stale};
 use quorate::options::{Lifetime, ReadOptions, WriteOptions};
 use quorate::{Kv, Level, NearCache, Session};
@@ -59,8 +59,8 @@ async fn cache_follows_siblings_sessions_purges_and_expiry_of_its_store() {
     assert_eq!(read(&session, &cached).await, (Loaded, "ab".into()));
     assert_eq!(read(&session, &cached).await, (Hit, "ab".into()));
     let earlier_version = ReadOptions { floor: Some(both.floor), ..reading() };
-    let newer = node.as_cache().unwrap().read(cached.clone(), earlier_version).await.unwrap();
-    assert_eq!(newer.status.unwrap().outcome, Hit);
+    let newer = node.get(cached.clone(), earlier_version).await.unwrap();
+    assert_eq!(newer.cache.unwrap().outcome, Hit);
 
     node.purge_bucket(cached.bucket.clone(), TIMEOUT).await.unwrap();
     assert_eq!(read(node, &cached).await, (Loaded, "ab".into()));

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::kv::cache::CacheKv;
 use quorate::kv::cache::CacheOutcome::{Hit, Miss};
 use quorate::listing::ListOptions;
 use quorate::options::{Lifetime, WriteOptions};

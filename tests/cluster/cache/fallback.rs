@@ -8,12 +8,12 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use quorate::errors::CacheProblemKind::{self, NotStored, ReadFailed, SettingsLost, SlowLoad, Undecodable};
-use quorate::kv::admin::{Precondition};
-use quorate::kv::cache::{CacheKv, CacheOutcome, CacheRead, Lease, LeaseUpdate, OnMiss};
-use quorate::kv::{BucketDefaults, KeyPage, ListOptions, ReadAnswer, WriteAnswer};
-use quorate::options::{ReadOptions, WriteOptions};
-use quorate::platform::env::{BoxFuture, Env};
-use quorate::{Bucket, BucketHandle, Bytes, Error, ErrorCode, Kv, NearCache, Node, ObjectId, Value};
+use quorate::kv::admin::Precondition;
+use quorate::kv::cache::{CacheOutcome, LeaseUpdate, OnMiss};
+use quorate::kv::{KvWrapper, ReadAnswer};
+use quorate::options::ReadOptions;
+use quorate::platform::env::BoxFuture;
+use quorate::{BucketHandle, Bytes, Error, ErrorCode, Kv, NearCache, Node, ObjectId};
 use serde_json::json;
 use tokio::sync::oneshot;
 
@@ -75,54 +75,20 @@ impl Link {
     }
 }
 
-impl Kv for Link {
-    fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
-        Box::pin(async { Ok(self.read(id, options).await?.answer) })
+impl KvWrapper for Link {
+    fn wrapped(&self) -> &(impl Kv + ?Sized) {
+        &self.node
     }
 
-    fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        self.node.put(id, value, options)
-    }
-
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        self.node.delete(id, options)
-    }
-
-    fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
-        self.node.list(bucket, options)
-    }
-
-    fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
-        self.node.bucket_defaults(bucket, timeout)
-    }
-
-    fn ensure_bucket(&self, bucket: Bucket, settings: serde_json::Value) -> BoxFuture<'_, Result<(), Error>> {
-        self.node.ensure_bucket(bucket, settings)
-    }
-
-    fn as_cache(&self) -> Option<&dyn CacheKv> {
-        Some(self)
-    }
-}
-
-impl CacheKv for Link {
-    fn read_or(&self, id: ObjectId, options: ReadOptions, on_miss: OnMiss) -> BoxFuture<'_, Result<CacheRead, Error>> {
+    fn wrap_get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
         Box::pin(async move {
             self.reads.fetch_add(1, SeqCst);
             if self.hangs.load(SeqCst) {
                 tokio::time::sleep(Duration::from_millis(150)).await;
                 return Err(Error::refused(ErrorCode::Unreachable, "no response"));
             }
-            self.node.read_or(id, options, on_miss).await
+            self.node.get(id, options).await
         })
-    }
-
-    fn update_lease(&self, id: ObjectId, lease: Lease, update: LeaseUpdate) -> BoxFuture<'static, Result<(), Error>> {
-        self.node.update_lease(id, lease, update)
-    }
-
-    fn lease_env(&self) -> &Env {
-        self.node.lease_env()
     }
 }
 
@@ -241,15 +207,15 @@ async fn caller_that_stops_waiting_does_not_use_a_load_from_before_its_call() {
 async fn released_lease_does_not_pass_to_a_waiter_that_may_have_left() {
     let _cpu = cpu::shared().await;
     let node = node_with_cache(json!({"role": "cache"})).await;
-    let acquire = || node.read_or(id("c", "k"), reading(), OnMiss::Lease);
-    let lease = acquire().await.unwrap().lease.unwrap();
+    let acquire = || node.get(id("c", "k"), ReadOptions { on_miss: OnMiss::Lease, ..reading() });
+    let lease = acquire().await.unwrap().cache.unwrap().lease.unwrap();
     // As when a client has disconnected, the request goes on although its response will not be read.
     let mut departed = acquire();
     assert!((&mut departed).now_or_never().is_none());
     node.update_lease(id("c", "k"), lease, LeaseUpdate::Release).await.unwrap();
-    let response = departed.await.unwrap();
-    assert_eq!((response.status.unwrap().outcome, response.lease), (CacheOutcome::Pending, None));
-    assert!(acquire().await.unwrap().lease.is_some());
+    let status = departed.await.unwrap().cache.unwrap();
+    assert_eq!((status.outcome, status.lease), (CacheOutcome::Pending, None));
+    assert!(acquire().await.unwrap().cache.unwrap().lease.is_some());
     stop(vec![node]).await;
 }
 

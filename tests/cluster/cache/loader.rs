@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::kv::cache::{CacheKv, CacheOutcome, OnMiss};
+use quorate::kv::cache::{CacheOutcome, OnMiss};
+use quorate::options::ReadOptions;
 use quorate::{BucketHandle, Bytes, HandleError, Kv, Node};
 use serde_json::json;
 use tokio::sync::oneshot;
@@ -102,7 +103,16 @@ async fn next_caller_takes_over_from_a_failed_cancelled_panicking_or_vanished_lo
         let (results, ()) = tokio::join!(join_all(nodes.iter().map(|node| load(node, outcome, found("next")))), end);
         assert!(results.into_iter().all(|result| result.unwrap() == "next"), "{outcome}");
     }
-    assert!(nodes[0].read_or(id("c", "k"), reading(), OnMiss::Lease).await.unwrap().lease.is_some());
+    assert!(
+        nodes[0]
+            .get(id("c", "k"), ReadOptions { on_miss: OnMiss::Lease, ..reading() })
+            .await
+            .unwrap()
+            .cache
+            .unwrap()
+            .lease
+            .is_some()
+    );
     assert_eq!(load(&nodes[1], "k", found("next")).await.unwrap(), "next");
     stop(nodes).await;
 }

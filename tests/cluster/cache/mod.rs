@@ -15,7 +15,7 @@ mod processes;
 
 use std::time::Duration;
 
-use quorate::kv::admin::{Precondition};
+use quorate::kv::admin::Precondition;
 use quorate::kv::cache::CacheOutcome;
 use quorate::options::{ReadOptions, WriteOptions};
 use quorate::{Bucket, Error, Key, Kv, Level, Node, ObjectId, Value};
@@ -57,9 +57,9 @@ async fn put(kv: &dyn Kv, id: &ObjectId, value: &str) {
 
 /// Returns how a cache answered, and the value, or `-` if there is none.
 async fn read(kv: &dyn Kv, id: &ObjectId) -> (CacheOutcome, String) {
-    let read = kv.as_cache().unwrap().read(id.clone(), reading()).await.unwrap();
-    let values: Vec<String> = read.answer.siblings.into_iter().filter_map(|sibling| sibling.value).map(text).collect();
-    (read.status.unwrap().outcome, if values.is_empty() { "-".into() } else { values.join("+") })
+    let read = kv.get(id.clone(), reading()).await.unwrap();
+    let values: Vec<String> = read.siblings.into_iter().filter_map(|sibling| sibling.value).map(text).collect();
+    (read.cache.unwrap().outcome, if values.is_empty() { "-".into() } else { values.join("+") })
 }
 
 async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {

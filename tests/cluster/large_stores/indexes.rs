@@ -34,7 +34,7 @@ impl Running {
         let mut options = ListOptions::default();
         let mut rows = 0;
         loop {
-            let page = self.node.list_range(bucket("large"), range.clone(), options.clone()).await?;
+            let page = self.node.list(bucket("large"), ListOptions { range: range.clone(), ..options.clone() }).await?;
             rows += page.keys.len();
             options.cursor = page.cursor;
             if options.cursor.is_none() {
@@ -155,7 +155,7 @@ async fn query_has_a_long_run_of_deleted_entries_compacted() {
     futures_util::stream::iter(2..KEYS - 2).for_each_concurrent(256, overwrite).await;
     let query = async |range: ListRange| {
         let range = range.with_index(IndexQuery::new("i").equal_to(1));
-        let page = running.node.list_range(bucket("large"), range, ListOptions::default()).await.unwrap();
+        let page = running.node.list(bucket("large"), ListOptions { range, ..ListOptions::default() }).await.unwrap();
         assert_eq!((page.keys.len(), page.cursor), (4, None));
     };
     for range in [ListRange::default(), ListRange::default().reversed()] {

@@ -68,8 +68,6 @@ async fn fixed_expiry_applies(kv: &dyn Kv) {
     let later = kv.submit(put("first").with_options(WriteOptions { ttl: Lifetime::For(100 * TIMEOUT), ..options() }));
     let later = later.await.unwrap().expires_at.unwrap();
     assert_eq!(kv.submit(put("second").with_expiry(later)).await.unwrap().expires_at, Some(later));
-    let written = kv.put_until(id("plain", "third"), "v".into(), later, options()).await.unwrap();
-    assert_eq!(written.expires_at, Some(later));
     let delete = WriteRequest::delete(id("plain", "second")).with_options(options()).with_expiry(later);
     assert_eq!(kv.submit(delete).await.unwrap_err().code, ErrorCode::BadParameter);
 }

@@ -5,13 +5,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::kv::mock::{MockRules, write_timeout};
-use quorate::listing::{KeyPage, ListOptions};
-use quorate::options::{ReadOptions, WriteOptions};
+use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
 use quorate::platform::env::{BoxFuture, Clock};
 use quorate::protocol::types::{Mono, Wall};
-use quorate::{
-    Bucket, BucketHandle, Bytes, Error, Kv, Level, MockKv, NearCache, ObjectId, ReadAnswer, Value, WriteAnswer,
-};
+use quorate::{BucketHandle, Bytes, Error, Kv, KvWrapper, Level, MockKv, NearCache, ObjectId, ReadAnswer, WriteAnswer};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::handle::id;
@@ -43,21 +40,17 @@ fn delayed<'a, T: Send + 'a>(request: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
     Box::pin(async { (request.await, sleep(LATENCY).await).0 })
 }
 
-impl Kv for Remote {
-    fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
+impl KvWrapper for Remote {
+    fn wrapped(&self) -> &(impl Kv + ?Sized) {
+        &self.0
+    }
+
+    fn wrap_get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
         delayed(self.0.get(id, options))
     }
 
-    fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        delayed(self.0.put(id, value, options))
-    }
-
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        delayed(self.0.delete(id, options))
-    }
-
-    fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
-        self.0.list(bucket, options)
+    fn wrap_submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        delayed(self.0.submit(request))
     }
 }
 

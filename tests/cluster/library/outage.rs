@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::kv::cache::{CacheKv, OnMiss};
+use quorate::kv::cache::OnMiss;
 use quorate::options::ReadOptions;
-use quorate::{BucketHandle, Bytes, Error, ErrorCode, HandleError, MockKv, NearCache};
+use quorate::{BucketHandle, Bytes, Error, ErrorCode, HandleError, Kv, MockKv, NearCache};
 use serde_json::json;
 
 use super::handle::{TIMEOUT, id};
@@ -48,7 +48,16 @@ async fn timeout_limits_the_wait_for_another_loader() {
     let bucket = nodes[0].open_bucket("c").unwrap().timeout(Duration::from_millis(100));
     bucket.configure(json!({"role": "cache"})).await.unwrap();
     // Without the limit, the call outlasts this lease, takes the next and fills the cache.
-    assert!(nodes[0].read_or(id("c", "k"), ReadOptions::default(), OnMiss::Lease).await.unwrap().lease.is_some());
+    assert!(
+        nodes[0]
+            .get(id("c", "k"), ReadOptions { on_miss: OnMiss::Lease, ..ReadOptions::default() })
+            .await
+            .unwrap()
+            .cache
+            .unwrap()
+            .lease
+            .is_some()
+    );
     assert_eq!(load(&bucket, "direct").await.unwrap(), Some("direct".into()));
     assert_eq!(bucket.get("k").await.unwrap(), None);
     stop(nodes).await;

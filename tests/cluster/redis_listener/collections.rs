@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use quorate::listing::ListOptions;
 use quorate::options::{ReadOptions, WriteOptions};
 use quorate::transactions::TransactionRequest;
-use quorate::{Bucket, ErrorCode, Key, Kv, Level, NearCache, Node, ObjectId, Session};
+use quorate::{Bucket, ErrorCode, Key, Kv, Level, Node, ObjectId};
 use serde_json::json;
 
 use super::{Connection, cluster, configure, connect};
@@ -104,26 +104,6 @@ async fn other_protocols_see_json_up_to_max_value_and_a_summary_beyond() {
 
     let copied = node.put(id("copy"), summary, WriteOptions::default()).await;
     assert_eq!(copied.unwrap_err().code, ErrorCode::BadParameter, "a summary is no copy of the collection");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn session_and_near_cache_copy_elements_and_read_their_own_append() {
-    let (_cpu, (nodes, mut connection)) = (cpu::shared().await, start().await);
-    let timeout = std::time::Duration::from_secs(10);
-    let session = Session::new(nodes[1].clone());
-    let near = NearCache::new(nodes[2].clone(), 1 << 20, 360 * timeout);
-    for (key, kv) in [("session", &session as &dyn Kv), ("near", &near)] {
-        connection.expect(&[(&format!("RPUSH {key} a"), "1")]).await;
-        let read = async |r| {
-            let read = kv.get(id(key), ReadOptions { r, timeout, ..ReadOptions::default() }).await.unwrap();
-            serde_json::from_slice::<serde_json::Value>(&read.siblings[0].value.as_ref().unwrap().bytes).unwrap()
-        };
-        assert_eq!(read(Level::Quorum).await, json!(["a"]));
-        assert_eq!(read(Level::One).await, json!(["a"]));
-        let page = kv.elements(id(key), None, timeout).await.unwrap();
-        kv.append_elements(id(key), page.value, page.count, timeout).await.unwrap();
-        assert_eq!(read(Level::One).await, json!(["a", "a"]), "{key}");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -121,8 +121,7 @@ fn entries_in_transit_do_not_outlive_the_deletion_of_all_listed_keys() {
         let flush = async {
             let has_moved = |instance: &Instance| instance.node.layouts().newest().unwrap().leaving().next().is_some();
             fleet.until("the owners change", || instances[..2].iter().all(has_moved)).await?;
-            let node = instances[0].node.as_cache().unwrap();
-            let listing = node.cached_keys(Bucket::new("cache").unwrap(), ListOptions::default());
+            let listing = instances[0].node.cached_keys(Bucket::new("cache").unwrap(), ListOptions::default());
             let (listed, _) = listing.await.map_err(|error| error.to_string())?;
             ensure!(listed.len() < KEYS, "the listing came too late to miss an entry");
             for key in listed {

@@ -8,7 +8,7 @@ mod progress;
 mod sorted_map;
 
 use quorate::indexes::{IndexKv as _, IndexQuery, IndexSpec};
-use quorate::listing::{ListOptions, ListRange, RangePage};
+use quorate::listing::{KeyPage, ListOptions, ListRange};
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::{Bucket, Error, Kv as _, Level, Node};
 
@@ -30,7 +30,7 @@ fn setup(broken: Option<&'static str>) -> Setup {
 }
 
 /// Returns the first page of the index `i`.
-async fn first_page(node: &Node, limit: usize) -> Result<RangePage, Error> {
+async fn first_page(node: &Node, limit: usize) -> Result<KeyPage, Error> {
     let range = ListRange::default().with_index(IndexQuery::new("i"));
-    node.list_range(bucket(), range, ListOptions { r: Level::Quorum, limit, ..ListOptions::default() }).await
+    node.list(bucket(), ListOptions { range, r: Level::Quorum, limit, ..ListOptions::default() }).await
 }

@@ -45,7 +45,7 @@ fn incomplete_pages(broken: Option<&'static str>) -> usize {
             let mut incomplete = 0;
             for _ in 0..50 {
                 let page = first_page(&coordinator, WORKERS).await.unwrap();
-                let keys = std::collections::BTreeSet::from_iter(page.keys.iter().map(|row| row.view.key.as_bytes()));
+                let keys = std::collections::BTreeSet::from_iter(page.keys.iter().map(|row| row.key.as_bytes()));
                 assert!(page.keys.is_sorted_by_key(|row| row.term.as_ref().unwrap()[0].as_u64()));
                 incomplete += usize::from(keys.len() < WORKERS);
             }

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quorate::indexes::{IndexQuery, IndexSpec};
-use quorate::listing::{ListOptions, ListRange, RangeKey};
+use quorate::listing::{KeyView, ListOptions, ListRange};
 use quorate::options::{Lifetime, ReadOptions, WriteOptions};
 use quorate::platform::env::Entropy;
 use quorate::sim::cluster::Setup;
@@ -249,11 +249,11 @@ impl Query {
         query.begins_with.clone_from(&self.begins_with);
         let mut range = ListRange::default().with_index(query);
         range.reverse = self.is_reversed;
-        let to_row = |key: RangeKey| {
-            let siblings = key.view.values.into_iter().flatten();
+        let to_row = |key: KeyView| {
+            let siblings = key.values.into_iter().flatten();
             let mut values: Vec<_> = siblings.map(|sibling| sibling.value.unwrap().bytes).collect();
             values.sort();
-            (key.term.unwrap(), key.view.key.as_bytes().clone(), values)
+            (key.term.unwrap(), key.key.as_bytes().clone(), values)
         };
         all_pages(kv, bucket(), &range, self.options.clone()).await.unwrap().into_iter().map(to_row).collect()
     }

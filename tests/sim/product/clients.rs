@@ -250,11 +250,11 @@ async fn list(
     let pages = bucket.send(&mut call, async |kv, _| {
         let mut listed = Vec::new();
         loop {
-            let page = kv.list_range(plan.name.clone(), range.clone(), options.clone()).await?;
+            let page = kv.list(plan.name.clone(), ListOptions { range: range.clone(), ..options.clone() }).await?;
             if !page.gaps.is_empty() {
                 return Err(Error::refused(ErrorCode::QuorumUnavailable, format!("gaps: {:?}", page.gaps)));
             }
-            listed.extend(page.keys.into_iter().map(|key| key.view));
+            listed.extend(page.keys);
             options.cursor = page.cursor;
             if options.cursor.is_none() {
                 return Ok(listed);

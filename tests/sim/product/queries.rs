@@ -6,8 +6,8 @@
 use std::ops::Range;
 
 use quorate::indexes::{IndexKv as _, IndexQuery, IndexSpec};
-use quorate::kv::admin::{WorkerCommand};
-use quorate::listing::{ListOptions, ListRange, RangeKey};
+use quorate::kv::admin::WorkerCommand;
+use quorate::listing::{KeyView, ListOptions, ListRange};
 use quorate::{Error, ErrorCode};
 use serde_json::{Value, json};
 
@@ -68,8 +68,8 @@ impl Query {
         }
     }
 
-    fn matches(&self, row: &RangeKey, term: usize) -> bool {
-        let items = items_in(row.view.values.iter().flatten());
+    fn matches(&self, row: &KeyView, term: usize) -> bool {
+        let items = items_in(row.values.iter().flatten());
         row.term.iter().flatten().last() == Some(&self.operand(term))
             && items.into_iter().any(|item| terms_of(item).contains(&term))
     }
@@ -97,7 +97,7 @@ impl Query {
         Ok(self.record(bucket, call, consistency.reach, &pages))
     }
 
-    fn record(&self, bucket: &BucketRun<'_>, call: Call, reach: Reach, pages: &[Vec<RangeKey>]) -> Listed {
+    fn record(&self, bucket: &BucketRun<'_>, call: Call, reach: Reach, pages: &[Vec<KeyView>]) -> Listed {
         let mut rows = pages.concat();
         if self.is_reversed {
             rows.reverse();
@@ -108,9 +108,9 @@ impl Query {
         let mut listed = Listed::new();
         for term in self.terms.clone() {
             for key in KEYS.into_iter().filter(|key| key.starts_with(self.prefix)) {
-                let row = remaining.next_if(|row| *row.view.key.as_bytes() == key && self.matches(row, term));
-                let siblings = row.and_then(|row| row.view.values.clone()).unwrap_or_default();
-                let is_absent = pages.len() == 1 && rows.iter().all(|row| *row.view.key.as_bytes() != key);
+                let row = remaining.next_if(|row| *row.key.as_bytes() == key && self.matches(row, term));
+                let siblings = row.and_then(|row| row.values.clone()).unwrap_or_default();
+                let is_absent = pages.len() == 1 && rows.iter().all(|row| *row.key.as_bytes() != key);
                 let only_terms = row.is_none().then(|| if is_absent { self.terms.clone() } else { term..term + 1 });
                 history.key(key).reads.push(Read { call, reach, source, items: items_in(&siblings), only_terms });
                 listed.push(siblings);

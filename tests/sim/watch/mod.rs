@@ -12,13 +12,18 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::changes::{Invalidations, Until, WatchKv};
+use quorate::kv::cache::{Lease, LeaseUpdate};
+use quorate::kv::{
+    BucketChange, BucketDefaults, ChangeOptions, ChangePage, Confirmation, IndexKv, TransactionAnswer,
+    TransactionRequest,
+};
 use quorate::listing::{KeyPage, ListOptions};
 use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
 use quorate::platform::env::{BoxFuture, Entropy, Env, bugs};
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::time::SimTime;
-use quorate::{Bucket, Error, ErrorCode, Kv, Level, NearCache, Node, ObjectId, ReadAnswer, Update, Value, WriteAnswer};
+use quorate::{Bucket, Error, ErrorCode, Kv, Level, NearCache, Node, ObjectId, ReadAnswer, Update, WriteAnswer};
 use serde_json::json;
 
 use crate::harness::{SECOND, sim, start_cluster};
@@ -250,20 +255,40 @@ impl Kv for Client {
         Box::pin(async move { (node.get(id, options).await, self.delay(&self.read_delay_ms).await).0 })
     }
 
-    fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        self.notifies.put(id, value, options)
-    }
-
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        self.notifies.delete(id, options)
+    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        self.notifies.submit(request)
     }
 
     fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
         self.notifies.list(bucket, options)
     }
 
+    fn transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
+        self.notifies.transact(request)
+    }
+
+    fn changes(&self, bucket: Bucket, options: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
+        self.notifies.changes(bucket, options)
+    }
+
+    fn bucket_defaults(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
+        self.notifies.bucket_defaults(bucket, timeout)
+    }
+
+    fn change_bucket(&self, bucket: Bucket, change: BucketChange) -> BoxFuture<'_, Result<Confirmation, Error>> {
+        self.notifies.change_bucket(bucket, change)
+    }
+
+    fn update_lease(&self, id: ObjectId, lease: Lease, update: LeaseUpdate) -> BoxFuture<'static, Result<(), Error>> {
+        self.notifies.update_lease(id, lease, update)
+    }
+
     fn as_watch(&self) -> Option<&dyn WatchKv> {
         Some(self)
+    }
+
+    fn as_indexes(&self) -> Option<&dyn IndexKv> {
+        None
     }
 }
 

@@ -13,8 +13,13 @@ use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
+use quorate::kv::cache::{Lease, LeaseUpdate};
 use quorate::kv::wire::{self, Envelope, EnvelopeSibling, ProblemDocument};
-use quorate::kv::{ContextToken, Counted, Error, ErrorCode, FloorToken, Kv, Outcome, ReadAnswer, ReadOptions};
+use quorate::kv::{
+    BucketChange, BucketDefaults, ChangeOptions, ChangePage, Confirmation, ContextToken, Counted, Error, ErrorCode,
+    FloorToken, IndexKv, Kv, Outcome, ReadAnswer, ReadOptions, TransactionAnswer, TransactionRequest, WatchKv,
+    WriteRequest,
+};
 use quorate::kv::{KeyPage, ListOptions, SiblingView, Value, WriteAnswer, WriteOptions};
 use quorate::platform::env::{BoxFuture, Env};
 use quorate::protocol::quorum::Level;
@@ -279,20 +284,49 @@ impl Kv for Client {
                 floor: answer.floor(),
                 etag: None,
                 counted: envelope.read.unwrap_or_default(),
+                cache: None,
                 explain: None,
             })
         })
     }
 
-    fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        Box::pin(self.write(id, Some(value), options))
-    }
-
-    fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-        Box::pin(self.write(id, None, options))
+    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
+        Box::pin(self.write(request.id, request.value, request.options))
     }
 
     fn list(&self, _: Bucket, _: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
-        Box::pin(async { Err(Error::refused(ErrorCode::NotYet, "the simulated client does not support listing")) })
+        unused()
     }
+
+    fn transact(&self, _: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
+        unused()
+    }
+
+    fn changes(&self, _: Bucket, _: ChangeOptions) -> BoxFuture<'_, Result<ChangePage, Error>> {
+        unused()
+    }
+
+    fn bucket_defaults(&self, _: Bucket, _: Duration) -> BoxFuture<'_, Result<BucketDefaults, Error>> {
+        unused()
+    }
+
+    fn change_bucket(&self, _: Bucket, _: BucketChange) -> BoxFuture<'_, Result<Confirmation, Error>> {
+        unused()
+    }
+
+    fn update_lease(&self, _: ObjectId, _: Lease, _: LeaseUpdate) -> BoxFuture<'static, Result<(), Error>> {
+        unused()
+    }
+
+    fn as_watch(&self) -> Option<&dyn WatchKv> {
+        None
+    }
+
+    fn as_indexes(&self) -> Option<&dyn IndexKv> {
+        None
+    }
+}
+
+fn unused<T>() -> BoxFuture<'static, Result<T, Error>> {
+    Box::pin(async { Err(Error::refused(ErrorCode::NotYet, "the workload only gets, puts and deletes")) })
 }

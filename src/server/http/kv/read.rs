@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::TryFutureExt;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, Method, StatusCode, header};
 
 use super::response::{add_value_headers, common_headers, envelope_response, insert_explain, timing, with_headers};
 use super::{ObjectResponse, accepts_envelope, not_found, siblings_conflict};
-use crate::kv::cache::{CacheRead, OnMiss};
 use crate::kv::wire::Envelope;
 use crate::kv::{ETag, Error, ErrorCode, ReadAnswer, ReadOptions, SiblingView};
 use crate::platform::security::tokens::Right;
@@ -78,12 +76,13 @@ pub(super) async fn handle_read(
         let has_no_body = show.head || (answer.siblings.len() == 1 && unchanged());
         if has_no_body { 0 } else { response_size::of_object(&answer.siblings, show.envelope) }
     };
-    let read = read_within_budget(api, id, options, cache::on_miss(&headers)?, size).await;
+    options.on_miss = cache::on_miss(&headers)?;
+    let read = read_within_budget(api, id, options, size).await;
     drop(continuation);
-    let (mut read, _reservation) = read?;
+    let (mut answer, _reservation) = read?;
 
-    let explain = Explanation::take(api, &mut read.answer.explain, start.at);
-    read_response(id, read, show, headers, explain)
+    let explain = Explanation::take(api, &mut answer.explain, start.at);
+    read_response(id, answer, show, headers, explain)
 }
 
 /// Reads an object from the node, and reserves the `size` of its response.
@@ -91,28 +90,20 @@ async fn read_within_budget<'a>(
     api: &'a Api,
     id: &ObjectId,
     options: &ReadOptions,
-    on_miss: OnMiss,
     size: impl Fn(&ReadAnswer) -> usize,
-) -> Result<(CacheRead, Reservation<'a>), Problem> {
-    let read = |timeout| {
-        let id = id.clone();
-        let options = ReadOptions { timeout, ..options.clone() };
-        // `read_or` serves every kind of bucket. It is `Kv::get` with the status and lease of a cache.
-        match api.kv.as_cache() {
-            Some(cache) => cache.read_or(id, options, on_miss),
-            None => Box::pin(api.kv.get(id, options).map_ok(CacheRead::from)),
-        }
-    };
+) -> Result<(ReadAnswer, Reservation<'a>), Problem> {
+    let get = |timeout| api.kv.get(id.clone(), ReadOptions { timeout, ..options.clone() });
 
     // A granted lease must reach its holder. If the stale value beside it does not fit, the lease is sent alone.
-    let size_without_lease = |read: &CacheRead| if read.lease.is_some() { 0 } else { size(&read.answer) };
-    let (mut read, mut reservation) =
-        api.responses.load(0, options.timeout, read, size_without_lease).await.map_err(Problem::of_read)?;
-    if read.lease.is_some() && reservation.grow_to(size(&read.answer)).is_err() {
-        read.answer.siblings = Vec::new();
-        read.answer.etag = None;
+    let has_lease = |answer: &ReadAnswer| answer.cache.is_some_and(|status| status.lease.is_some());
+    let size_without_lease = |answer: &ReadAnswer| if has_lease(answer) { 0 } else { size(answer) };
+    let (mut answer, mut reservation) =
+        api.responses.load(0, options.timeout, get, size_without_lease).await.map_err(Problem::of_read)?;
+    if has_lease(&answer) && reservation.grow_to(size(&answer)).is_err() {
+        answer.siblings = Vec::new();
+        answer.etag = None;
     }
-    Ok((read, reservation))
+    Ok((answer, reservation))
 }
 
 /// The form of read response that the client requested.
@@ -127,26 +118,25 @@ struct ReadFormat {
 
 fn read_response(
     id: &ObjectId,
-    read: CacheRead,
+    answer: ReadAnswer,
     show: ReadFormat,
     request: HeaderMap,
     explain: Option<Explanation>,
 ) -> Result<ObjectResponse, Problem> {
-    let CacheRead { answer, status, lease } = read;
     // A wait that ends without a change gets 304 even if a plain read would get 404 or 409.
     let is_wait_over = show.has_waited && watch::is_unchanged(&request, &answer);
-    let ReadAnswer { siblings, context, floor, etag, counted, explain: _ } = answer;
+    let ReadAnswer { siblings, context, floor, etag, counted, cache: status, explain: _ } = answer;
 
     let current = if siblings.is_empty() { None } else { etag };
     if let Err(problem) = check_if_match(id, &request, current) {
         let mut headers = Headers::new(request);
-        cache::add_headers(&mut headers, status, lease);
+        cache::add_headers(&mut headers, status);
         return Err(problem.headers(headers.finish()));
     }
 
     let unchanged = !show.has_waited && etag.is_some_and(|etag| matches_etag(&request, &header::IF_NONE_MATCH, etag));
     let mut headers = common_headers(request, &floor, etag, show.has_version, counted);
-    cache::add_headers(&mut headers, status, lease);
+    cache::add_headers(&mut headers, status);
     if siblings.len() > 1 {
         headers.numbers(headers::SIBLINGS, [siblings.len() as u64]);
     }

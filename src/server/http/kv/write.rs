@@ -20,7 +20,9 @@ use crate::server::http::headers::{self, Headers};
 use crate::server::http::params::{self, Query};
 use crate::server::http::problem::Problem;
 use crate::server::http::{atomic, body, cache, codes, fields, response_size};
+use crate::server::listener::body_budget::BodyReservation;
 use crate::server::listener::connections::Connection;
+use crate::server::listener::work_budget::WorkReservation;
 
 /// A write whose body has not been received yet.
 pub(super) struct WriteHead {
@@ -81,46 +83,68 @@ pub(super) async fn parse_write(
     Ok(WriteHead { request, max_body })
 }
 
-/// Receives the body of a write, submits the write to the node, and builds the response.
+/// Receives the body of a write, and performs it. With a `Quorate-Lease` header, it reports on a load instead of writing.
 pub(super) async fn handle_write(
     api: &Api,
     connection: &Connection,
-    WriteHead { mut request, max_body }: WriteHead,
+    mut head: WriteHead,
     parts: &mut Parts,
     body: &mut Option<Incoming>,
     started: Mono,
 ) -> Result<ObjectResponse, Problem> {
-    let wants_envelope = accepts_envelope(&parts.headers);
-    let mut _body_memory = None;
-    let mut _update_memory = None;
-    if parts.method != Method::DELETE {
-        refuse_encodings(&parts.headers)?;
-        let body = body.take().map_or_else(Body::empty, Body::new);
-        if request.is_touch() {
-            body::refuse_options(api, &parts.headers, body).await?;
-        } else if parts.method == Method::PATCH {
-            let (update, reservation) =
-                body::read_update(api, &parts.headers, body, max_body, request.options.timeout).await?;
-            request.patch = Some(update.into());
-            _update_memory = Some(reservation);
-        } else {
-            let (bytes, reservation) = body::read_value(api, &parts.headers, body, max_body).await?;
-            request.value = Some(params::value(&parts.headers, bytes)?);
-            _body_memory = Some(reservation);
-        }
-        // Check again: during the upload, the token may have been revoked or the bucket may have got a backing bucket.
-        atomic::authorize_write(api, &Caller::authenticate(api, parts, connection.remote, None)?, &request)?;
-    }
+    let _memory = receive_body(api, connection, &mut head, parts, body).await?;
 
     let headers = std::mem::take(&mut parts.headers);
-    if let Some(lease) = params::header_text(&headers, wire::cache::LEASE)? {
-        if request.patch.is_some() || request.keep_ttl {
-            return Err(Problem::bad_parameter("Quorate-Lease applies neither to PATCH nor with keep_ttl; remove it"));
+    match params::header_text(&headers, wire::cache::LEASE)? {
+        None => submit(api, head.request, headers, started).await,
+        Some(lease) => {
+            cache::update_lease(api, head.request, lease).await?;
+            Ok(with_headers(StatusCode::NO_CONTENT, Headers::new(headers), Bytes::new()))
         }
-        cache::update_lease(api, request.id, lease, request.value, request.options.ttl).await?;
-        return Ok(with_headers(StatusCode::NO_CONTENT, Headers::new(headers), Bytes::new()));
+    }
+}
+
+/// Gives a write its value or patch. Returns the memory that is reserved for them until the write ends.
+async fn receive_body<'a>(
+    api: &'a Api,
+    connection: &Connection,
+    WriteHead { request, max_body }: &mut WriteHead,
+    parts: &Parts,
+    body: &mut Option<Incoming>,
+) -> Result<(Option<BodyReservation<'a>>, Option<WorkReservation<'a>>), Problem> {
+    if parts.method == Method::DELETE {
+        return Ok((None, None));
     }
 
+    refuse_encodings(&parts.headers)?;
+    let body = body.take().map_or_else(Body::empty, Body::new);
+    let memory = if request.is_touch() {
+        body::refuse_options(api, &parts.headers, body).await?;
+        (None, None)
+    } else if parts.method == Method::PATCH {
+        let (update, (buffer, work)) =
+            body::read_update(api, &parts.headers, body, *max_body, request.options.timeout).await?;
+        request.patch = Some(update.into());
+        (Some(buffer), Some(work))
+    } else {
+        let (bytes, buffer) = body::read_value(api, &parts.headers, body, *max_body).await?;
+        request.value = Some(params::value(&parts.headers, bytes)?);
+        (Some(buffer), None)
+    };
+
+    // Check again: during the upload, the token may have been revoked or the bucket may have got a backing bucket.
+    atomic::authorize_write(api, &Caller::authenticate(api, parts, connection.remote, None)?, request)?;
+    Ok(memory)
+}
+
+/// Submits a write to the node, and builds the response.
+async fn submit(
+    api: &Api,
+    mut request: WriteRequest,
+    headers: HeaderMap,
+    started: Mono,
+) -> Result<ObjectResponse, Problem> {
+    let wants_envelope = accepts_envelope(&headers);
     let id = request.id.clone();
     let has_version = atomic::is_linearizable(api, &request.id.bucket);
     if request.returns_value() {

@@ -46,9 +46,9 @@ impl Site {
 
     /// Returns the outcome and value of a read, such as `Hit v`, or `Hit -` for an absent key.
     pub(super) async fn try_read(&self, node: usize, bucket: &str, key: &str) -> Result<String, Error> {
-        let read = self.servers[node].client().as_cache().unwrap().read(id(bucket, key), reading()).await?;
-        let value = read.answer.siblings.into_iter().find_map(|sibling| sibling.value).map_or("-".into(), text);
-        Ok(format!("{:?} {value}", read.status.unwrap().outcome))
+        let read = self.servers[node].client().get(id(bucket, key), reading()).await?;
+        let value = read.siblings.into_iter().find_map(|sibling| sibling.value).map_or("-".into(), text);
+        Ok(format!("{:?} {value}", read.cache.unwrap().outcome))
     }
 
     /// Like [`Self::try_read`] of bucket `c`, with `Failed` for an origin failure.
