@@ -153,8 +153,12 @@ pub(crate) fn parse_spec(settings: serde_json::Value) -> Result<BucketSpec, Erro
 }
 
 /// Lets an application that declares its settings at startup start in a minority, if its node has those settings.
-pub(crate) fn accept_repeat(error: Error) -> Result<(), Error> {
-    if error.reason() == Some(super::ErrorReason::UnconfirmedRepeat) { Ok(()) } else { Err(error) }
+pub(crate) fn accept_repeat(error: Error) -> Result<super::Confirmation, Error> {
+    if error.reason() == Some(super::ErrorReason::UnconfirmedRepeat) {
+        Ok(super::Confirmation::Unconfirmed)
+    } else {
+        Err(error)
+    }
 }
 
 /// Returns the precondition under which any settings of the bucket are replaced.

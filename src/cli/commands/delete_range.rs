@@ -13,7 +13,7 @@ use crate::cli::support::object_io::parse_bucket;
 use crate::cli::support::output::{Exit, Failure, Format, confirm, note, print_if_open, print_json};
 use crate::client::Client;
 use crate::kv::range_delete::{RangeDelete, listing_levels};
-use crate::kv::{BucketDefaults, Error, ErrorCode, KeyView, Kv as _, ListCursor, ListOptions, ListRange, RangePage};
+use crate::kv::{BucketDefaults, Error, ErrorCode, KeyPage, Kv as _, ListCursor, ListOptions, ListRange};
 use crate::platform::env::Pages;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::Bucket;
@@ -24,7 +24,6 @@ const MIN_TIMEOUT: Duration = Duration::from_secs(10);
 struct Deletion {
     client: Client,
     bucket: Bucket,
-    range: ListRange,
     listing: ListOptions,
     defaults: BucketDefaults,
     blind: bool,
@@ -36,14 +35,13 @@ pub(super) async fn delete_range(args: &DeleteArgs) -> Result<(), Failure> {
     let is_json = args.connection.output == Some(Format::Json);
 
     // This completes the deletes of an earlier run, even if it finds no key left to delete.
-    let range = ListRange { repairs_deletes: !args.dry_run, ..deletion.range.clone() };
+    let range = ListRange { repairs_deletes: !args.dry_run, ..deletion.listing.range.clone() };
     let mut pages = Pages::new(None, |cursor| deletion.list(&range, cursor), |page| page.cursor.clone().map(Some));
     let failed = |failure| if args.dry_run { failure } else { with_deleted_count(0, failure) };
     let mut found = 0;
     while let Some(page) = pages.next().await.map_err(failed)? {
-        let keys: Vec<KeyView> = page.keys.into_iter().map(|key| key.view).collect();
-        found += keys.len() as u64;
-        if args.dry_run && !is_json && !print_if_open(&render_page(&keys, args.connection.output, false)?)? {
+        found += page.keys.len() as u64;
+        if args.dry_run && !is_json && !print_if_open(&render_page(&page.keys, args.connection.output, false)?)? {
             return Ok(());
         }
     }
@@ -85,20 +83,21 @@ impl Deletion {
         let r = levels.read_level().unwrap_or(defaults.r);
         let listing = ListOptions {
             prefix: args.prefix.clone().unwrap_or_default().into(),
+            range,
             r,
             timeout,
             ..ListOptions::default()
         };
-        Ok(Self { client, bucket, range, listing, defaults, blind: args.write.blind })
+        Ok(Self { client, bucket, listing, defaults, blind: args.write.blind })
     }
 
     fn range_delete(&self) -> Result<RangeDelete<'_>, Failure> {
-        RangeDelete::new(&self.client, self.bucket.clone(), self.range.clone(), self.listing.clone(), self.defaults)
+        RangeDelete::new(&self.client, self.bucket.clone(), self.listing.clone(), self.defaults)
             .map_err(Failure::from_read_error)
     }
 
     /// Returns a page of the keys that the deletion would find.
-    async fn list(&self, range: &ListRange, cursor: Option<ListCursor>) -> Result<RangePage, Failure> {
+    async fn list(&self, range: &ListRange, cursor: Option<ListCursor>) -> Result<KeyPage, Failure> {
         let (r, other_level) = listing_levels(self.listing.r, &self.defaults);
         let page = self.list_at(range, r, cursor.clone()).await?;
         let Some(level) = other_level else { return Ok(page) };
@@ -106,9 +105,9 @@ impl Deletion {
         self.range_delete()?.merge(page, other).map_err(Failure::from_read_error)
     }
 
-    async fn list_at(&self, range: &ListRange, r: Level, cursor: Option<ListCursor>) -> Result<RangePage, Failure> {
-        let options = ListOptions { r, cursor, ..self.listing.clone() };
-        let page = self.client.list_range(self.bucket.clone(), range.clone(), options).await;
+    async fn list_at(&self, range: &ListRange, r: Level, cursor: Option<ListCursor>) -> Result<KeyPage, Failure> {
+        let options = ListOptions { range: range.clone(), r, cursor, ..self.listing.clone() };
+        let page = self.client.list(self.bucket.clone(), options).await;
         page.map_err(Failure::from_read_error)
     }
 

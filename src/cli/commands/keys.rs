@@ -111,6 +111,7 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
     };
     let mut options = ListOptions {
         prefix: format!("{prefix}{}", args.prefix).into(),
+        range,
         limit: page_of(left),
         values: args.values,
         allow_gaps: args.allow_gaps,
@@ -122,11 +123,12 @@ pub(super) async fn keys(args: KeysArgs) -> Result<(), Failure> {
     let is_first_page = options.cursor.is_none();
     let mut gaps = GapsSeen::default();
     while left > 0 {
-        let page = client.fetch_page(&bucket, &range, &options, args.r).await;
+        let page = client.fetch_page(&bucket, &options, args.r).await;
         let mut page = page.map_err(|error| args.query.failure(&error))?;
         let listed = page.entry_count();
         count += listed;
-        if !args.count && !print_if_open(&render_range(&page.take_entries(&range), args.connection.output, args.raw)?)?
+        if !args.count
+            && !print_if_open(&render_range(&page.take_entries(&options.range), args.connection.output, args.raw)?)?
         {
             return Ok(());
         }
@@ -204,7 +206,7 @@ impl<'a> From<&'a Listed> for Row<'a> {
         let name = entry.name();
         match entry {
             Listed::Key(key) => {
-                Self { name, view: Some(&key.view), term: key.term.as_ref().map(|term| json!(term).to_string()) }
+                Self { name, view: Some(key), term: key.term.as_ref().map(|term| json!(term).to_string()) }
             }
             Listed::Folder(_) => Self { name, view: None, term: None },
         }
@@ -331,7 +333,7 @@ mod tests {
 
     fn key(bytes: &[u8]) -> KeyView {
         let etag = ETag { digest: Digest([1; 16]), expired: 0 };
-        KeyView { key: Key::new(bytes.to_vec()).unwrap(), etag, siblings: 1, values: None }
+        KeyView { key: Key::new(bytes.to_vec()).unwrap(), etag, siblings: 1, values: None, context: None, term: None }
     }
 
     #[test]

@@ -21,7 +21,6 @@ use crate::cli::support::output::{
 };
 use crate::client::Client;
 use crate::kv::admin::Owners;
-use crate::kv::cache::{CacheKv, CacheRead};
 use crate::kv::wire::{Envelope, parse_dot};
 use crate::kv::{
     ContextToken, ErrorCode, Kv, Lifetime, ReadAnswer, ReadOptions, RepairMode, Value, WriteAnswer, WriteOptions,
@@ -72,14 +71,13 @@ async fn write(
         (Some(context), _) => Some(ContextToken(context.clone())),
         (None, true) => None,
         (None, false) => {
-            let read = levels.read_before_write(&client, &id, effect, connection.timeout).await?;
-            overwrites = overwrites_without_context(&read);
-            let seen = read.answer;
+            let seen = levels.read_before_write(&client, &id, effect, connection.timeout).await?;
+            overwrites = overwrites_without_context(&seen);
             if seen.siblings.len() > 1 {
                 return Err(siblings_failure(&id, &seen, verb));
             }
             // Another region of a cache, or a running load, may still have a value.
-            if request.is_delete() && seen.siblings.is_empty() && read.status.is_none() {
+            if request.is_delete() && seen.siblings.is_empty() && seen.cache.is_none() {
                 return Err(not_found(&id));
             }
             floor = request.keep_ttl.then_some(seen.floor);
@@ -123,8 +121,8 @@ pub(super) async fn get(args: GetArgs) -> Result<(), Failure> {
     let levels = Levels::for_read(args.r.or(args.consistency), args.sloppy);
     let client = levels.apply_to(&client(&args.connection)?);
     let options = ReadOptions { explain: args.explain, ..levels.read_options(args.connection.timeout) };
-    let CacheRead { answer, status, .. } = client.read(id.clone(), options).await.map_err(Failure::from_read_error)?;
-    if let Some(status) = status
+    let answer = client.get(id.clone(), options).await.map_err(Failure::from_read_error)?;
+    if let Some(status) = answer.cache
         && (args.explain || args.connection.output == Some(Format::Wide))
     {
         note(&format!("cache: {:?}, age {}s", status.outcome, status.age.as_secs()).to_lowercase());

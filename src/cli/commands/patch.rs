@@ -157,7 +157,7 @@ pub(super) async fn patch(mut args: PatchArgs) -> Result<(), Failure> {
     let timeout = args.connection.timeout;
     let client = levels.apply_to(&client(&args.connection)?);
     let effect = if update.removes() { Effect::Removes } else { Effect::Stores };
-    let read = async || Ok::<_, Failure>(levels.read_before_write(&client, &id, effect, timeout).await?.answer);
+    let read = async || levels.read_before_write(&client, &id, effect, timeout).await;
 
     let mut options = levels.write_options(timeout);
     options.context = args.context.clone().map(ContextToken);

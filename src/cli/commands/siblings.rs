@@ -156,7 +156,7 @@ pub(super) async fn resolve(mut args: ResolveArgs) -> Result<(), Failure> {
     let levels = Levels::for_write(args.r, args.w, args.consistency, false);
     let client = levels.apply_to(&client(&args.connection)?.outwaiting_rate_limits());
     let effect = if args.delete { Effect::Removes } else { Effect::Stores };
-    let seen = levels.read_before_write(&client, &id, effect, args.connection.timeout).await?.answer;
+    let seen = levels.read_before_write(&client, &id, effect, args.connection.timeout).await?;
     if args.seen.as_ref().is_some_and(|shown| *shown != seen_tag(seen.etag)) {
         note(render_siblings(&seen, None, OutputStyle::stderr(), false).trim_end());
         let text = format!("{id} has changed since the --seen tag was printed; nothing was written");
@@ -281,6 +281,7 @@ mod tests {
             floor: FloorToken("f".into()),
             etag: Some(ETag { digest: Digest([0xab; 16]), expired: 0 }),
             counted: Counted::default(),
+            cache: None,
             explain: None,
         }
     }

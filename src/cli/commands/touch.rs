@@ -44,7 +44,7 @@ pub(super) async fn touch(args: TouchArgs) -> Result<(), Failure> {
     // Like a removal, a touch that misses the value has no effect.
     let mut floor = None;
     if levels.needs_read_at_r(&client, &id, timeout).await? {
-        floor = Some(levels.read_before_write(&client, &id, Effect::Removes, timeout).await?.answer.floor);
+        floor = Some(levels.read_before_write(&client, &id, Effect::Removes, timeout).await?.floor);
     }
 
     let ttl = args.ttl.unwrap_or_default();

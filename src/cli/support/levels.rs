@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use super::output::{Failure, note};
 use crate::client::{Client, Inherit};
-use crate::kv::cache::{CacheKv as _, CacheRead};
 use crate::kv::context_read::{ContextRead, implies, lacks_replicas, readable};
-use crate::kv::{ErrorCode, Kv as _, ReadOptions, WriteOptions};
+use crate::kv::{ErrorCode, Kv as _, ReadAnswer, ReadOptions, WriteOptions};
 use crate::platform::request::RequestContext;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::ObjectId;
@@ -92,10 +91,10 @@ impl Levels {
         id: &ObjectId,
         effect: Effect,
         timeout: Duration,
-    ) -> Result<CacheRead, Failure> {
+    ) -> Result<ReadAnswer, Failure> {
         let read = async |levels: Self, floor, is_optional| {
             let client = levels.apply_to(client);
-            let read = client.read(id.clone(), ReadOptions { floor, ..levels.read_options(timeout) });
+            let read = client.get(id.clone(), ReadOptions { floor, ..levels.read_options(timeout) });
             RequestContext { is_optional, ..RequestContext::current() }.scope(read).await
         };
         let failure = |error| Failure::from_read_error(&error);
@@ -123,7 +122,7 @@ impl Levels {
             return Ok(at_r);
         }
 
-        match read(at_w, Some(at_r.answer.floor.clone()), effect == Effect::Stores).await {
+        match read(at_w, Some(at_r.floor.clone()), effect == Effect::Stores).await {
             // The put needs the same replicas, and its own error says more.
             Err(_) if effect == Effect::Stores => Ok(at_r),
             result => result.map_err(failure),
@@ -134,6 +133,6 @@ impl Levels {
 /// Returns whether a write after this read should omit its context, because the bucket overwrites without one. Through
 /// a cache, such a write also replaces the siblings that the cache hides. In a linearizable bucket, a context would make
 /// it fail after a concurrent write.
-pub(crate) fn overwrites_without_context(seen: &CacheRead) -> bool {
-    seen.status.is_some() || seen.answer.floor.demands_latest()
+pub(crate) fn overwrites_without_context(seen: &ReadAnswer) -> bool {
+    seen.cache.is_some() || seen.floor.demands_latest()
 }

@@ -14,8 +14,8 @@ use super::messages::{BackingVersion, CacheRecord, LookupOutcome};
 use super::revalidate::REVALIDATION_WAIT;
 use super::state::{Cache, PEER_TIMEOUT};
 use super::table::{Found, LeaseStep};
-use crate::kv::cache::{CacheOutcome, CacheRead, CacheStatus, Lease};
-use crate::kv::{Error, ReadOptions};
+use crate::kv::cache::{CacheOutcome, CacheStatus, Lease};
+use crate::kv::{Error, ReadAnswer, ReadOptions};
 use crate::protocol::types::{Key, Mono};
 
 impl CacheRecord {
@@ -40,8 +40,8 @@ impl Cache {
         bucket: &Arc<CacheBucket>,
         key: &Key,
         options: &ReadOptions,
-        missing: CacheRead,
-    ) -> Result<CacheRead, Error> {
+        missing: ReadAnswer,
+    ) -> Result<ReadAnswer, Error> {
         let target = Target::new(bucket, key);
         let is_result = |entry: &Entry| {
             // Above a level of one, the store has just shown that a copy of its value is outdated.
@@ -52,10 +52,8 @@ impl Cache {
         };
         let serve =
             |entry: &Entry| self.answer(bucket, target.partition, CacheOutcome::Hit, Some(entry), self.env.clock.now());
-        let report = |outcome, lease| {
-            let status = Some(CacheStatus { outcome, age: std::time::Duration::ZERO });
-            CacheRead { status, lease, ..missing }
-        };
+        let report =
+            |outcome, lease| ReadAnswer { cache: Some(CacheStatus { lease, ..CacheStatus::new(outcome) }), ..missing };
 
         // A loader's "not found" is a local hit like any other.
         if let Some(entry) =

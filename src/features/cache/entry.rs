@@ -44,6 +44,7 @@ pub(super) fn answer_of(record: &CacheRecord, expires_at: Wall, counted: Counted
         floor: FloorToken(floor.to_owned()),
         etag: Digest::from_slice(&record.digest).map(|digest| ETag { digest, expired: 0 }),
         counted,
+        cache: None,
         explain: None,
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::{confirmation, guard_rails, purge, stranded};
 use crate::features::cache::Source;
 use crate::kv::admin::{
-    BucketDetails, BucketList, BucketSpec, BucketValues, BucketView, Buckets, CacheView, GuardRails,
-    Placement, Precondition, PurgeOptions,
+    BucketDetails, BucketList, BucketSpec, BucketValues, BucketView, Buckets, CacheView, GuardRails, Placement,
+    Precondition, PurgeOptions,
 };
 use crate::kv::defaults::{CONFIGURE_TIMEOUT, accept_repeat, parse_spec, replace_any};
 use crate::kv::ensure::{CONFIRM_TIMEOUT, ensure};
@@ -209,10 +209,17 @@ pub(crate) fn request_defaults(node: &Node, bucket: &Bucket) -> Result<BucketDef
     Ok(BucketDefaults { max_clock_drift: node.lock_clock_drift(bucket), ..defaults })
 }
 
-pub(crate) async fn replace_settings(node: &Node, bucket: Bucket, settings: serde_json::Value) -> Result<(), Error> {
+pub(crate) async fn replace_settings(
+    node: &Node,
+    bucket: Bucket,
+    settings: serde_json::Value,
+) -> Result<Confirmation, Error> {
     let spec = parse_spec(settings)?;
     let precondition = replace_any(&node.bucket(&bucket)?);
-    node.set_bucket(bucket, spec, precondition, CONFIGURE_TIMEOUT).await.map(drop).or_else(accept_repeat)
+    node.set_bucket(bucket, spec, precondition, CONFIGURE_TIMEOUT)
+        .await
+        .map(|_| Confirmation::Confirmed)
+        .or_else(accept_repeat)
 }
 
 pub(crate) async fn ensure_settings(

@@ -48,11 +48,11 @@ pub(super) async fn list(
         result = list_at(level).await;
     }
 
-    let KeyPage { keys, cursor, gaps: remaining, layout } = result?;
+    let KeyPage { keys, cursor, gaps: remaining, layout, .. } = result?;
     gaps.extend(remaining);
     Ok(PageDocument {
         bucket: bucket.to_string(),
-        keys: keys.iter().map(KeyDocument::from).collect(),
+        keys: keys.iter().map(|key| KeyDocument { context: None, ..key.into() }).collect(),
         folders: None,
         cursor,
         gaps,

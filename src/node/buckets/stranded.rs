@@ -226,7 +226,14 @@ pub(super) async fn list(
     let describe = |(key, object): (Key, Object)| {
         let values = views(&object, now);
         let etag = ETag { digest: object.digest(), expired: expired(&object, now) };
-        KeyDocument::from(&KeyView { key, etag, siblings: values.len() as u32, values: Some(values) })
+        KeyDocument::from(&KeyView {
+            key,
+            etag,
+            siblings: values.len() as u32,
+            values: Some(values),
+            context: None,
+            term: None,
+        })
     };
     Ok(PageDocument {
         bucket: request.bucket,

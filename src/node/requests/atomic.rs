@@ -74,7 +74,6 @@ impl AtomicRequests {
         id: &ObjectId,
         options: &ReadOptions,
         time: TimeLimit,
-        on_miss: OnMiss,
     ) -> Result<ReadAnswer, Error> {
         let left = || self.node.env.time_left(time);
         self.node.ensure_serving()?;
@@ -107,7 +106,7 @@ impl AtomicRequests {
         let AtomicResult { applied, counted, explain, .. } = self.apply(id, plan).await?;
         let applied = elements::assemble(self, id, applied, left()).await?;
         let explain = with_trace_id(options.trace, explain);
-        if on_miss != OnMiss::Lease && !options.floor.as_ref().is_some_and(FloorToken::is_before_load) {
+        if options.on_miss != OnMiss::Lease && !options.floor.as_ref().is_some_and(FloorToken::is_before_load) {
             return Ok(applied.into_read_answer(counted, explain));
         }
 

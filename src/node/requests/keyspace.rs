@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::dispatch::Requests;
-use super::list::list_range;
+use super::list::list_keys;
 use super::observation::{Metric, Observation};
 use crate::dynamo::coordinator::{ListMode, ListPlan};
 use crate::features::cache::Source;
@@ -58,12 +58,8 @@ impl Keyspace for Node {
     }
 
     fn local_hit_if(&self, bucket: &Bucket, key: &[u8], accepted: fn(Option<&str>) -> bool) -> Option<Bytes> {
-        let is_draining = self.services().state.is_draining();
-        if is_draining || self.services().state.peers.degradation().misses_layout() {
-            None
-        } else {
-            self.services().state.cache.local_value(bucket, key, accepted)
-        }
+        let node = &self.services().state;
+        if super::cache::serves_local_hits(node) { node.cache.local_value(bucket, key, accepted) } else { None }
     }
 
     fn keys<'a>(
@@ -134,12 +130,12 @@ async fn stored_keys(requests: &Requests, bucket: &Bucket, range: &KeyRange, tim
     let options =
         ListOptions { prefix, limit, cursor, r: listing_level(requests, bucket), timeout, ..ListOptions::default() };
     let mut observation = Observation::of_operation(&requests.node, Metric::Listing);
-    let mut result = list_range(requests, bucket, &ListRange::default(), options, ListMode::OnlyKeys).await;
+    let mut result = list_keys(requests, bucket, options, ListMode::OnlyKeys).await;
     observation.end(&mut result, false);
 
     let page = result?;
     Ok(Keys {
-        keys: page.keys.into_iter().map(|listed| listed.view.key.as_bytes().clone()).collect(),
+        keys: page.keys.into_iter().map(|listed| listed.key.as_bytes().clone()).collect(),
         resume_after: page.cursor.map(|cursor| cursor.start_after(bucket, &range.prefix)).transpose()?,
     })
 }

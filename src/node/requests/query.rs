@@ -11,7 +11,7 @@ use futures_util::{StreamExt as _, stream};
 use super::list::{CONCURRENT_READS, PageBuilder, invalid_key_error};
 use crate::dynamo::coordinator::{FoundKey, GroupPage, IndexRead};
 use crate::kv::index::PageQuery;
-use crate::kv::{Error, RangeKey, RangePage, SMALL_PAGE_BYTES};
+use crate::kv::{Error, KeyPage, KeyView, SMALL_PAGE_BYTES};
 use crate::platform::env::Bug;
 use crate::protocol::index::Row;
 use crate::protocol::types::{ObjectId, PageSize};
@@ -26,7 +26,7 @@ pub(super) struct QueryPage<'a> {
     builder: &'a PageBuilder<'a>,
     query: &'a PageQuery<'a>,
     /// The keys that have rows.
-    keys: Vec<RangeKey>,
+    keys: Vec<KeyView>,
     /// The first rows by position, each with its place in `keys`. There is at most one more than the page can take.
     rows: BTreeMap<Bytes, (usize, Row)>,
     /// The position up to which no row is missing, or `None` for the end of the range.
@@ -36,7 +36,7 @@ pub(super) struct QueryPage<'a> {
 }
 
 impl<'a> QueryPage<'a> {
-    pub(super) async fn build(builder: &'a PageBuilder<'a>, query: &'a PageQuery<'a>) -> Result<RangePage, Error> {
+    pub(super) async fn build(builder: &'a PageBuilder<'a>, query: &'a PageQuery<'a>) -> Result<KeyPage, Error> {
         let node = &builder.requests.node;
         let plan = builder.plan;
         let has_time = || builder.time_left() >= plan.timeout / 2;
@@ -78,12 +78,7 @@ impl<'a> QueryPage<'a> {
             let (keys, end) = page.finish();
             let end = if node.env.buggify.injects(Bug::QueryCursorSkipsRows) { upto } else { end };
             node.metrics.lists.keys.inc_by(keys.len() as u64);
-            return Ok(RangePage {
-                keys,
-                cursor: end.map(|end| query.cursor_after(end)),
-                layout,
-                ..RangePage::default()
-            });
+            return Ok(KeyPage { keys, cursor: end.map(|end| query.cursor_after(end)), layout, ..KeyPage::default() });
         }
     }
 
@@ -132,7 +127,7 @@ impl<'a> QueryPage<'a> {
     }
 
     /// Adds the rows of a key whose first candidate is at `listed_at`.
-    fn add_rows(&mut self, listed_at: &Bytes, key: RangeKey) {
+    fn add_rows(&mut self, listed_at: &Bytes, key: KeyView) {
         let bugs = &self.builder.requests.node.env.buggify;
         let mut rows = self.query.rows_of(&key);
         rows.retain(|(position, _)| self.is_settled(position));
@@ -169,7 +164,7 @@ impl<'a> QueryPage<'a> {
     }
 
     /// Returns the settled rows that fit, and the position after which the next page starts.
-    fn finish(self) -> (Vec<RangeKey>, Option<Bytes>) {
+    fn finish(self) -> (Vec<KeyView>, Option<Bytes>) {
         let plan = self.builder.plan;
         let mut rows = self.rows.iter().take_while(|(position, _)| self.is_settled(position));
         let mut page = Vec::with_capacity(self.rows.len());

@@ -75,6 +75,7 @@ impl StoreRequests {
                 expired: expired(object, now),
             }),
             counted,
+            cache: None,
             explain,
         })
     }

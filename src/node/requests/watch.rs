@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::describe;
 use super::observation::observe;
 use crate::features::watch::KeyWait;
+use crate::kv::cache::OnMiss;
 use crate::kv::usage::{Effect, Request};
 use crate::kv::{Error, FloorToken, Invalidations, ReadAnswer, ReadOptions, Until, WatchKv, check_wait};
 use crate::node::Node;
@@ -25,6 +26,7 @@ impl WatchKv for Node {
             observe(&services.state, request, None, false, move |trace| {
                 Box::pin(async move {
                     options.trace = trace;
+                    options.on_miss = OnMiss::Report;
                     check_wait(wait)?;
                     services.state.ensure_serving()?;
                     if services.catalog.is_linearizable(&id.bucket) {
