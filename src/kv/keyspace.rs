@@ -77,7 +77,7 @@ pub(crate) trait Keyspace: Send + Sync {
     /// Refuses a value that one of the bucket's indexes could not hold.
     fn check_indexable(&self, bucket: &Bucket, value: &Bytes) -> Result<(), Error>;
 
-    /// Like [`CacheKv::local_hit`](super::cache::CacheKv::local_hit), for a value whose content type is `accepted`.
+    /// Like [`Kv::local_hit`](super::Kv::local_hit), for a value whose content type is `accepted`.
     fn local_hit_if(&self, bucket: &Bucket, key: &[u8], accepted: fn(Option<&str>) -> bool) -> Option<Bytes>;
 
     /// Lists the keys of a store at a quorum, and fails rather than leave gaps. For a cache, lists the keys on this region's

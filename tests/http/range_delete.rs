@@ -109,7 +109,8 @@ impl KvWrapper for Scripted {
 
     fn wrap_submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
         Box::pin(async move {
-            match if request.is_delete() { &request.id.key.as_bytes()[2..] } else { &[] } {
+            let ending = if request.is_delete() { &request.id.key.as_bytes()[2..] } else { &[] };
+            match ending {
                 b"refused" => return Err(Error::refused(ErrorCode::QuorumUnavailable, "scripted")),
                 b"timeout" => return Err(write_timeout()),
                 b"raced" => drop(self.0.put(request.id.clone(), "new".into(), WriteOptions::default()).await?),
@@ -144,7 +145,8 @@ async fn cursor_passes_neither_a_gap_nor_a_failed_delete() {
     assert!(unknown["outcome"] == "unknown" && unknown["code"] == "write_timeout", "{unknown}");
 
     assert_eq!(handle.delete_prefix("a").await.unwrap_err().outcome(), Outcome::NotApplied);
-    assert_eq!(handle.delete_prefix("c").await.unwrap_err().outcome(), Outcome::Unknown);
+    // Below a quorum, each delete has the context of a read, and so spares a later write.
+    assert_eq!(handle.write_level(Level::One).delete_prefix("c").await.unwrap_err().outcome(), Outcome::Unknown);
     assert_eq!(handle.siblings("c1raced").await.unwrap(), ["new"]);
     assert_eq!(keys(&kv, "b").await, ["a2refused", "b2refused", "b3timeout", "c1raced", "c2refused"]);
 }
