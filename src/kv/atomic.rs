@@ -209,12 +209,14 @@ impl WriteRequest {
         // A patch is validated like a put, so that it may have a TTL.
         let placeholder = patch.as_ref().map(|_| Value::default());
         check_write(value.as_ref().or(placeholder.as_ref()), options, rules.max_value)?;
+
         let absent_at = self.absent_at();
         let condition = absent_at.map_or_else(|| self.effective_condition(), |at| Ok(Some(Condition::Version(at))))?;
         if condition.is_none() && patch.is_none() && rules.blind_writes == BlindWrites::Reject {
             let detail = "this bucket rejects unconditional writes; send If-Match or If-None-Match";
             return Err(Error::refused(ErrorCode::ContextRequired, detail));
         }
+
         self.check_touch_has_expiry(rules.ttl)?;
         let expiry = match (expires_at, options.ttl) {
             (Some(at), _) => Expiry::At(*at),
@@ -223,6 +225,7 @@ impl WriteRequest {
             (None, ttl) => ttl.within(rules.ttl).map_or(Expiry::Never, Expiry::After),
         };
         let expiry = self.inherited_expiry(rules.ttl, now).unwrap_or(expiry);
+
         let action = match (patch, value.clone()) {
             (Some(Patch::Increment(amount)), _) => Action::Increment(*amount, expiry),
             (Some(Patch::Touch), _) => Action::Touch(expiry),
@@ -232,6 +235,7 @@ impl WriteRequest {
             }
             (None, None) => Action::Delete,
         };
+
         let idempotency = options.idempotency_key.as_ref().map(|key| self.idempotency(key, id, condition));
         Ok(Operation {
             action,

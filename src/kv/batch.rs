@@ -207,6 +207,7 @@ pub(crate) async fn run_items_with<K: Kv + ?Sized>(
     mut limit: impl FnMut(&mut BatchResult) -> bool,
 ) -> Result<Vec<BatchResult>, Error> {
     check_count(operations.len())?;
+
     let began = clock.now();
     let mut done: Vec<Option<BatchResult>> = operations.iter().map(|_| None).collect();
     let mut waiting: VecDeque<usize> = (0..operations.len()).collect();
@@ -214,6 +215,7 @@ pub(crate) async fn run_items_with<K: Kv + ?Sized>(
     let mut in_flight = FuturesUnordered::new();
     let mut read = 0;
     let mut is_full = false;
+
     loop {
         while let Some(&at) = waiting.front()
             && window.try_start(&operations[at])
@@ -230,8 +232,10 @@ pub(crate) async fn run_items_with<K: Kv + ?Sized>(
                 }
             });
         }
+
         let Some((at, was_wide, mut result)) = in_flight.next().await else { break };
         window.finish(&operations[at], &result);
+
         // A second attempt must not overtake a later operation on its object, which a session runs in order.
         let is_last_on_object = || operations[at + 1..].iter().all(|later| later.id() != operations[at].id());
         if was_wide && result.is_overload() && is_last_on_object() {
@@ -239,6 +243,7 @@ pub(crate) async fn run_items_with<K: Kv + ?Sized>(
             waiting.push_back(at);
             continue;
         }
+
         if read >= MAX_RETURNED_BYTES && matches!(result, BatchResult::Read(Ok(_))) {
             result = BatchResult::Read(Err(too_many_bytes()));
         }
@@ -246,6 +251,7 @@ pub(crate) async fn run_items_with<K: Kv + ?Sized>(
         is_full |= !limit(&mut result) || read >= MAX_RETURNED_BYTES;
         done[at] = Some(result);
     }
+
     Ok(done.into_iter().flatten().collect())
 }
 

@@ -25,6 +25,7 @@ pub fn views(object: &Object, now: Wall) -> Vec<SiblingView> {
     if let Some(state) = State::of(object, now) {
         return state.iter().filter(|state| !state.has_outlived_delete()).map(super::mergeable::view).collect();
     }
+
     let payloads = object.siblings().iter().flat_map(|s| s.payloads.iter().map(|payload| (s.dot, payload)));
     // The only tombstone beside a linearizable key's value is a promise.
     let shows_deletes = !object.is_register();
@@ -42,6 +43,7 @@ pub fn views(object: &Object, now: Wall) -> Vec<SiblingView> {
             expires_at: *expires_at,
         })
         .collect();
+
     views.sort_by_key(|view| std::cmp::Reverse((view.dot.stamp, view.dot.actor)));
     views
 }
@@ -96,6 +98,7 @@ pub(crate) fn check_write(value: Option<&Value>, options: &WriteOptions, max_val
             return Err(Error::bad_parameter(detail));
         }
     }
+
     let key = options.idempotency_key.as_ref().map_or(1, |key| key.len());
     if !(1..=MAX_IDEMPOTENCY_KEY).contains(&key) {
         let detail = format!("Idempotency-Key must be 1 to {MAX_IDEMPOTENCY_KEY} bytes, got {key}");
@@ -175,6 +178,7 @@ pub(crate) fn open_floor(keys: &TokenKeys, id: &ObjectId, token: &FloorToken) ->
             };
             refused(format!("{error}{right}"))
         })?;
+
         // Floors from before a bucket purge refer to data that no longer exists.
         match generation.cmp(&all.0) {
             Ordering::Greater => all = (generation, seen),
@@ -199,6 +203,7 @@ pub(crate) fn request_of(
     hash_part(&mut name, key);
     hash_part(&mut name, id.bucket.as_str().as_bytes());
     hash_part(&mut name, id.key.as_bytes());
+
     let mut hasher = blake3::Hasher::new_derive_key("quorate 2026-11 request fingerprint");
     match value {
         None => hash_part(&mut hasher, b"delete"),

@@ -27,6 +27,7 @@ impl WriteRequest {
         if self.condition.is_some() {
             return Err(super::atomic::not_atomic_error(&self.id));
         }
+
         let update = self.as_update().into_owned();
         update.check(data_type).map_err(|invalid| Error::bad_parameter(invalid.to_string()))?;
         let size = update.size();
@@ -34,6 +35,7 @@ impl WriteRequest {
             let detail = format!("the update must be at most {} bytes, got {size}", rules.max_value);
             return Err(Error::refused(ErrorCode::ValueTooLarge, detail));
         }
+
         // A patch is validated like a put, so that it may have a TTL.
         check_write(self.patch.as_ref().map(|_| Value::default()).as_ref(), &self.options, rules.max_value)?;
         if update.removes() && self.options.context.is_none() && rules.blind_writes == BlindWrites::Reject {

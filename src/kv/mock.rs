@@ -252,12 +252,14 @@ impl MockKv {
         if let Some((error, false)) = failure {
             return Err(error);
         }
+
         request.check(|| state.wall)?;
         let stored_id = state.buckets.stored_id(&request.id);
         let has_backing = stored_id != request.id;
         if let Some(value) = request.value.as_ref().filter(|_| !request.ignores_limits) {
             super::index::check_elements(state.buckets.indexes_of(&stored_id.bucket), value)?;
         }
+
         let result = match state.buckets.kind(&request.id.bucket) {
             BucketKind::Mergeable(data_type) => self.write_mergeable(&mut state, data_type, &request),
             _ if request.is_update() => Err(super::mergeable::not_mergeable_error(&request.id)),
@@ -266,6 +268,7 @@ impl MockKv {
             BucketKind::Cache if !has_backing => self.write_cache_entry(&mut state, request),
             _ => Err(super::atomic::not_atomic_error(&request.id)),
         };
+
         if result.as_ref().is_ok_and(|answer| !answer.replayed) {
             state.log.record(stored_id);
         }
@@ -288,6 +291,7 @@ impl MockKv {
         let value = if request.is_touch() { Some(super::Value::default()) } else { request.value };
         let WriteRequest { id, ref options, expires_at, overwrites, .. } = request;
         let id = &state.buckets.stored_id(&id);
+
         let counted = quorum_counts(options.w)?;
         let context = self.open_tokens(id, options)?;
         check_write(value.as_ref(), options, self.rules.max_value as u64)?;
@@ -295,6 +299,7 @@ impl MockKv {
             let lifetime = requested_lifetime(options.ttl, expires_at);
             mark_request(request_of(key, id, value.as_ref(), lifetime, context.as_ref()), expiry)
         });
+
         let supersedes = match context {
             Some(context) => Supersedes::Covered(context),
             None if self.rules.reject_blind && expiry != ExpiryChange::Touch => {
@@ -304,6 +309,7 @@ impl MockKv {
             None if value.is_none() || overwrites => Supersedes::Seen,
             None => Supersedes::Tombstones,
         };
+
         let local = state.objects.get(id).cloned().unwrap_or_default();
         let rules = state.buckets.merge_rules(&id.bucket);
         let find = |id| local.recent().find(id, state.wall, rules.idempotency_window).copied();
@@ -314,12 +320,14 @@ impl MockKv {
             }
             return Ok(self.answer(id, &local, found.dot, true, counted, options, state.wall));
         }
+
         state.wall = Wall(state.wall.0 + 1);
         let wall = state.wall;
         let reading = state.clock.next(wall);
         let mut payload = payload_of(value, wall);
         payload.expires_at = at.or(ttl.map(|time| wall + time));
         let mut change = Write { payload, supersedes, request };
+
         match (expiry, local.is_live(wall)) {
             (ExpiryChange::Touch, false) => return Err(Error::no_value()),
             (ExpiryChange::Touch, true) => {
@@ -330,12 +338,14 @@ impl MockKv {
             }
             _ => change.payload.expires_at = expiry.resolve(&local, &change, wall),
         }
+
         let minted = write(&local, change, ACTOR, reading, Stamp::default(), &rules);
         if minted.object.siblings().len() > self.rules.max_siblings {
             let detail =
                 format!("the object has {} siblings: read them, then write with their context", local.siblings().len());
             return Err(Error::refused(ErrorCode::TooManySiblings, detail));
         }
+
         let answer = self.answer(id, &minted.object, minted.dot, false, counted, options, wall);
         state.objects.insert(id.clone(), minted.object);
         Ok(answer)

@@ -194,11 +194,13 @@ impl NearCache {
             hits.inc();
             Ok(entry.answer.clone())
         };
+
         // A loop of hits must let the invalidations on its thread run.
         tokio::task::coop::consume_budget().await;
         if let Some(entry) = entries.get(&id).filter(|entry| self.satisfies(entry, &options)) {
             return hit(&entry);
         }
+
         let arrived = clock.now();
         let decide = |_: &ObjectId, entry: &mut Arc<Entry>| {
             if self.satisfies(entry, &options) {
@@ -221,10 +223,12 @@ impl NearCache {
                 return Err(Error::refused(ErrorCode::ReadTimeout, detail));
             }
         };
+
         misses.inc();
         let checkpoint = self.checkpoint(&id.bucket, options.timeout / 4).await;
         let began = Moment::now(&**clock);
         options.timeout = options.timeout.saturating_sub(began.mono.since(arrived));
+
         // An outage causes a reset, which must not cost the entries that would have bridged it.
         let is_usable = |entry: &Arc<Entry>| entry.is_unexpired(&**clock);
         let previous = previous.filter(|entry| is_usable(entry) && entry.meets_floor(&options));
@@ -232,6 +236,7 @@ impl NearCache {
             // The readers that wait for this one must get the previous entry before they time out.
             options.timeout /= 2;
         }
+
         // Both inserts fail, as they should, if a write or an invalidation has removed the placeholder.
         match self.with_valid_token(&id, || source.get(id.clone(), options.clone())).await {
             Ok(answer) => {

@@ -121,6 +121,7 @@ impl<'a> RangeDelete<'a> {
         let KeyPage { keys, cursor, .. } = self.list().await?;
         let (first, others) = keys.split_at(keys.len().min(1));
         let mut done = 0;
+
         // The first key goes alone, because no cursor can stand before it.
         for group in once(first).chain(others.chunks(self.concurrency)) {
             // The listing has paid for that key, so a page makes progress under any `max_rate`.
@@ -128,6 +129,7 @@ impl<'a> RangeDelete<'a> {
             let results = join_all(group.iter().map(|key| self.delete_key(key, metering))).await;
             self.deleted += results.iter().filter(|result| matches!(result, Ok(true))).count() as u64;
             done += results.iter().take_while(|result| result.is_ok()).count();
+
             let errors = results.into_iter().filter_map(Result::err);
             match errors.min_by_key(|error| error.outcome == Outcome::NotApplied) {
                 Some(error) if error.outcome == Outcome::NotApplied && done > 0 && self.deadline.is_some() => break,
@@ -136,6 +138,7 @@ impl<'a> RangeDelete<'a> {
                 None => {}
             }
         }
+
         if done == keys.len() {
             return Ok(cursor);
         }

@@ -35,11 +35,13 @@ impl Proposer {
     ) -> Result<VoteReply, RefusalReply> {
         let VoteRequest { target, record, epoch, actor, stamp, flush, layouts, read_layout, is_locked, requests } =
             request;
+
         // Register as in flight before reading the layouts; see `InFlightOps`.
         let _guard = self.inner.layout_manager.in_flight().take();
         let Some(snapshot) = self.inner.layout_manager.snapshot() else {
             return Err(RefusalReply::new(RefusalCode::Layout, "this node is not in a cluster yet"));
         };
+
         let found = self.coordinator().resolve_target(snapshot.newest(), target)?;
         let partition = found.place.partition;
         let bucket = &found.id.bucket;
@@ -51,6 +53,7 @@ impl Proposer {
         if snapshot.validate_read(named(&[read_layout]), partition, bucket).is_err() {
             layouts.retain(|layout| *layout != read_layout);
         }
+
         let place = found.place.clone();
         let merge = MergeRequest {
             place: found.place,
@@ -61,6 +64,7 @@ impl Proposer {
             cause: MergeCause::Written,
             epoch: Epoch(epoch),
         };
+
         let reply = VoteReply { layouts, ..VoteReply::default() };
         match self.inner.replica.vote(merge, Dot::new(ActorId(actor), Stamp(stamp))).await {
             Ok(Vote::Granted(object)) => {

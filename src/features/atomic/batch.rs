@@ -152,6 +152,7 @@ impl<'a> Batch<'a> {
     async fn round(&mut self) -> Result<Chosen, RoundError> {
         let proposer = self.proposer;
         let in_flight = self.proposer.inner.layout_manager.in_flight();
+
         // Register as in flight before reading the layouts; see `InFlightOps`.
         let guard = in_flight.take();
         let trace = self.operations.iter().find_map(|queued| queued.plan.trace);
@@ -161,6 +162,7 @@ impl<'a> Batch<'a> {
         }
         let requirement = proposer.votes_needed(&located, self.level)?;
         let _counting = in_flight.begin_quorum(located.place.partition);
+
         let memory = WriteMemory::of(proposer.coordinator());
         let (local, _memory) = match memory.try_load(&located.place) {
             Some(loaded) => loaded,
@@ -173,6 +175,7 @@ impl<'a> Batch<'a> {
                 self.prepare(&located, &requirement).await?
             }
         };
+
         let time = proposer.inner.peers.clock().settled(time_left(self.deadline, proposer.inner.env.clock.now())).await;
         self.operations.iter().try_for_each(|queued| proposer.check_not_stale(&queued.plan))?;
         let attempt = proposer.inner.env.entropy.u64();
@@ -181,15 +184,19 @@ impl<'a> Batch<'a> {
         if gc_epoch.layout() != located.version() {
             return Err(RoundError::Retry(proposer.coordinator().client_error(&ReplicaError::Syncing)));
         }
+
         let (proposal, results) =
             self.execute(&located, &adopted.object, adopted.ballot, attempt, gc_epoch, time).await?;
+
         // A request that was blocked or refused may still be sent again.
         let is_final = |applied: &Applied| applied.blocker().is_none() && applied.output != Err(Rejection::RetryTooOld);
         let executed = self.operations.iter().zip(&results).filter(|(_, applied)| is_final(applied));
         self.requests = executed.filter_map(|(queued, _)| queued.plan.client_request()).collect();
+
         let sent = self.store_proposal(&located, &requirement, &adopted, proposal, gc_epoch).await;
         let (mut votes, _) = sent.inspect_err(|_| self.attempts.withdraw(attempt))?;
         proposer.inner.metrics.atomic.proposals.inc();
+
         let outcome = self.collect(&located, &mut votes).await;
         let chosen = Chosen { results, counted: votes.counted(), explain: votes.explain() };
         votes.finish_in_background(guard);
@@ -280,6 +287,7 @@ impl<'a> Batch<'a> {
                 *claimed = RequestLog::of(&inner.replica).first_attempt(request, *claimed);
             }
         }
+
         for first in self.operations.iter_mut().filter_map(|queued| queued.plan.operation.first_attempt.as_mut()) {
             *first = inner.replica.health().disk_space().pressure().backdate(*first);
         }
@@ -294,6 +302,7 @@ impl<'a> Batch<'a> {
         if inner.env.buggify.breaks(bugs::RETRY_IGNORES_HISTORY) {
             self.attempts = Attempts::new(inner.me.bits() as u64);
         }
+
         let operations = self.operations.iter().map(|queued| (&queued.plan.operation, queued.route_hash));
         let mut loader = PageLoader::new(self.proposer);
         let now = inner.env.clock.now();
@@ -314,6 +323,7 @@ impl<'a> Batch<'a> {
             }
             self.attempts.withdraw(attempt);
         };
+
         match executed {
             Some((state, results)) => Ok((state.into_proposal(ballot), results)),
             None => {
@@ -365,10 +375,12 @@ impl<'a> Batch<'a> {
         let flush = self.operations.iter().any(|queued| queued.plan.durable > 0);
         let change = causality::Write { payload, supersedes: Supersedes::Covered(context), request: None };
         let request = located.local_write(change, self.deadline, flush);
+
         // This has no timeout, so that the outcome is known. The callers of the operations have their own.
         let added = self.proposer.inner.replica.add_to_register(request, phase).await;
         let (write, commit) =
             added.map_err(|error| self.proposer.coordinator().client_error(&error))?.ok_or_else(preempted)?;
+
         let explain = self.operations.iter().any(|queued| queued.plan.explain);
         let (recorder, _) = self.proposer.coordinator().recorder(explain, self.began);
         let inner = &self.proposer.inner;
@@ -377,6 +389,7 @@ impl<'a> Batch<'a> {
         let is_bundled = self.operations.iter().any(|queued| queued.plan.operation.step().is_some());
         let requests = std::mem::take(&mut self.requests);
         self.proposer.log_requests(&located.place, &requests);
+
         let candidate = Candidate {
             record: write.record,
             dot: write.dot,

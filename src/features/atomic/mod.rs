@@ -134,6 +134,7 @@ impl Proposer {
             steps: Bundler::new(env, peers),
         };
         let proposer = Self { inner: Arc::new(inner) };
+
         peers.register(proposer.clone(), Self::serve_vote);
         peers.register(proposer.clone(), Self::serve_operation);
         peers.register(proposer.clone(), |this, caller, bundle: VoteBundle| {
@@ -142,6 +143,7 @@ impl Proposer {
         peers.register(proposer.clone(), |this, caller, bundle: StepBundle| {
             bundles::serve(this, caller, bundle, Self::serve_operation)
         });
+
         env.tasks.spawn(proposer.clone().complete_open_promises());
         proposer
     }

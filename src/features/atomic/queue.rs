@@ -108,6 +108,7 @@ impl Proposer {
             claimed: claimed.clone(),
             context: RequestContext::current(),
         };
+
         if self.inner.queues.ready.push(id, queued, |queued| queued.reply.is_closed()) {
             let this = self.clone();
             let id = id.clone();
@@ -122,6 +123,7 @@ impl Proposer {
                 }
             });
         }
+
         let (code, cause) = loop {
             let mut wait = match withdrawal.wait(replied, &claimed, deadline).await {
                 Ok(Ok(Progress::Done(result))) => return result,
@@ -138,6 +140,7 @@ impl Proposer {
             replied = wait.replied;
             claimed = wait.claimed;
         };
+
         if claimed.take() {
             return Err(Error::refused(code, format!("{cause}; nothing was written")));
         }

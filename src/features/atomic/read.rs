@@ -28,6 +28,7 @@ impl Proposer {
         let env = &self.inner.env;
         let any_ballot = Stamp::default();
         let located = self.locate_register(id, plan.trace).map_err(|_| any_ballot)?;
+
         // A hung disk would keep a transaction's read for most of its time.
         let is_peek = plan.operation.step().is_some();
         let is_degraded = || self.inner.peers.up().rank(self.inner.me) != Rank::Healthy;
@@ -35,6 +36,7 @@ impl Proposer {
             return Err(any_ballot);
         }
         let _counting = self.inner.layout_manager.in_flight().begin_quorum(located.place.partition);
+
         // Leave time for the proposer.
         let began = env.clock.now();
         let time = TimeLimit::new(began, deadline.since(began) / 4 * 3);
@@ -43,6 +45,7 @@ impl Proposer {
         if is_peek && gc_epoch != self.inner.replica.gc().epoch(located.place.partition) {
             return Err(any_ballot);
         }
+
         let result_of = |state: Register| {
             let read = state.into_read();
             let entry = if plan.operation.returns_entry(read.version) { read.entry } else { None };
@@ -55,6 +58,7 @@ impl Proposer {
         if highest.is_promise() {
             return Err(highest.dot.stamp);
         }
+
         let state = Register::to_read(object);
         // The lock's transaction may be committed, and another client may have read one of its other writes.
         if object.is_locked() && !is_peek && !env.buggify.injects(Bug::ReadPassesLock) {
@@ -67,6 +71,7 @@ impl Proposer {
             }
             return Err(any_ballot);
         }
+
         // Equal replies from the only live layout are votes already.
         if (divergent || located.route.live.len() > 1) && !env.buggify.breaks(bugs::READ_SKIPS_VOTES) {
             self.inner.metrics.atomic.read_votes.inc();
@@ -86,6 +91,7 @@ impl Proposer {
             Box::pin(votes.collect(time.deadline)).await.map_err(|_| any_ballot)?;
             counted = votes.counted();
         }
+
         Ok(AtomicResult::new(result_of(state), counted, explain))
     }
 

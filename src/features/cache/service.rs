@@ -65,17 +65,21 @@ impl Cache {
     async fn handle_lookup(self: Arc<Self>, caller: Caller, message: Lookup) -> LookupReply {
         self.contacts.on_message(caller.hello.store, &message.status);
         let Some(target) = self.shared_target(&message.key) else { return LookupReply::default() };
+
         let deadline = self.env.clock.now() + Duration::from_millis(message.wait_ms);
         let lacking = message.lacks_entry.then_some(caller.hello.store);
         let mut out_of_contact: Vec<_> = self.out_of_contact(&target).collect();
+
         let parent = TraceId::of_traceparent(message.traceparent.as_bytes());
         let trace = parent.map(|parent| CallerTrace::new(parent, [&*message.tracestate]));
         let context = RequestContext { caller: trace, ..RequestContext::current() };
         let result = context.scope(self.lookup_here(&target, message.lease, lacking, deadline)).await;
         let result = self.or_stale(&target, result);
+
         out_of_contact.extend(self.out_of_contact(&target));
         out_of_contact.sort();
         out_of_contact.dedup();
+
         let reply = match result {
             Ok(found) => LookupReply {
                 outcome: found.outcome.into(),

@@ -78,6 +78,7 @@ async fn run_batch(cache: &Arc<Cache>, batch: Vec<Waiting>) {
     let target = &batch[0].target.clone();
     let deadline = batch.iter().map(|waiting| waiting.deadline).max().unwrap_or(now);
     let operations: Vec<_> = batch.iter().map(|waiting| &waiting.operation).collect();
+
     let mut outputs = None;
     let execute = || {
         cache.execute(target, operations[0], &operations[1..], deadline.since(now), |current, _, lock, wall| {
@@ -90,6 +91,7 @@ async fn run_batch(cache: &Arc<Cache>, batch: Vec<Waiting>) {
     let Ok((applied, delivery)) = compute(true, execute).await else {
         return batch.into_iter().for_each(|waiting| drop(waiting.reply.send(None)));
     };
+
     let confirmed = match delivery {
         Some(mut delivery) => {
             Redelivery::new(cache, level, Reach::AllRegions, now, deadline)
@@ -98,6 +100,7 @@ async fn run_batch(cache: &Arc<Cache>, batch: Vec<Waiting>) {
         }
         None => Ok(()),
     };
+
     let mut outputs = outputs.into_iter().flatten();
     for waiting in batch {
         let result = |output| confirmed.clone().map(|()| Applied { output: Ok(output), ..applied.clone() });

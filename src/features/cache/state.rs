@@ -81,9 +81,11 @@ impl Cache {
         let unconfirmed = UnconfirmedWrites::load(replica)?;
         // A watermark can be ahead of the clock, and must not cover the writes from now on.
         unconfirmed.inherited.values().chain(&fleet_watermark).for_each(|watermark| contacts.observe_clock(*watermark));
+
         let host = Arc::new(OnceLock::new());
         let suspicion = Suspicion { contacts: Arc::clone(&contacts), host: Arc::clone(&host) };
         metrics.cache.capacity.set(gauge_value(options.size));
+
         Ok(Arc::new(Self {
             origins: Origins::default(),
             env: env.clone(),

@@ -213,6 +213,7 @@ impl Table {
             return Ok(Step::Serve(Found::new(LookupOutcome::Hit, entry)));
         }
         let Some(id) = load_id else { return Ok(Step::Serve(Found::new(LookupOutcome::Miss, None))) };
+
         let key = owned_key(target);
         let running = stripe.grants.get(&key).and_then(|grants| grants.last());
         let running = running.filter(|grant| now < grant.expires.min(grant.exclusive_until));
@@ -221,6 +222,7 @@ impl Table {
         let is_backed = target.bucket.backing().is_some();
         let suspect_before = || self.suspicion.suspect_before(&target.bucket, Some(&target.key), now);
         let running = running.filter(|grant| !is_backed || grant.version >= suspect_before());
+
         if let Some(stale) = &entry
             && stale.is_usable_during_load(now)
             && (running.is_some() || stale.is_backing_off(now))
@@ -230,12 +232,14 @@ impl Table {
         if let Some(grant) = running {
             return Ok(Step::Wait(grant.load.result.subscribe(), grant.expires.min(grant.exclusive_until)));
         }
+
         let load = Arc::new(self.new_load(id)?);
         // A node does not renew its own loads, which have a time limit.
         let is_own = target.bucket.source != Source::Callers;
         let expires = now + if is_own { LEASE_TIME + target.bucket.load_timeout() } else { LEASE_TIME };
         let version = self.suspicion.contacts.tick().max(self.peek(target).map_or(0, |entry| entry.record.version + 1));
         let exclusive_until = expires.max(now + MAX_LOAD_TIME);
+
         let grants = stripe.grants.entry(key).or_default();
         grants.retain(|grant| !is_own && now < grant.expires);
         // The oldest loaders are the closest to their results.
@@ -291,6 +295,7 @@ impl Table {
         if grants.is_empty() {
             stripe.grants.remove(&key);
         }
+
         let version = grant.version;
         let previous = self.peek(target);
         let Some(loaded) = loaded else {
@@ -300,6 +305,7 @@ impl Table {
             }
             return Some(Finished::default());
         };
+
         let loaded = self.unless_filled(target, loaded, now);
         let CacheRecord { written, requests, .. } =
             previous.as_ref().map(|entry| entry.record.to_marker()).unwrap_or_default();
@@ -308,6 +314,7 @@ impl Table {
         let entry =
             Entry::new(CacheRecord { version, written, requests, base, ..loaded }, target.partition, version, now);
         self.set(target, &entry, now);
+
         let is_replaced = |old: &Entry| {
             old.record.value.is_some() && (old.record.digest != entry.record.digest || !entry.is_worth_keeping(now))
         };
@@ -316,6 +323,7 @@ impl Table {
         let supersedes = previous.is_some_and(|old| is_replaced(&old)).then_some(marker);
         let has_moved = grant.bucket.is_owner(target.partition) && !target.bucket.is_owner(target.partition);
         let moved = has_moved.then(|| (grant.bucket, Arc::clone(&entry)));
+
         grant.load.result.send_replace(Some(error.map_or_else(|| Ok(Found::new(LookupOutcome::Loaded, entry)), Err)));
         Some(Finished { supersedes, moved })
     }

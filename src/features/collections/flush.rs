@@ -65,12 +65,14 @@ impl Collections {
         if !backlog.is_due() {
             return false;
         }
+
         // A writer leaves a small backlog to a running flush. Waiting for a large one keeps writers from outrunning flushes.
         let must_wait = backlog.is_full || backlog.bytes >= LARGE_BACKLOG;
         let began = clock.now();
         let turn = self.turn_of(id);
         let taken = if must_wait { self.env.timeout(timeout, turn.lock()).await.ok() } else { turn.try_lock().ok() };
         let Some(_turn) = taken else { return must_wait };
+
         let flushed = async {
             let found = self.registers(&id.bucket, timeout).step(id, Step::Peek { known: None }).await?;
             let mut is_due = found.entry.is_some_and(|entry| paged::backlog_of(&entry) >= threshold);
@@ -151,6 +153,7 @@ impl Collections {
                 Err(rejection) => (Err(rejection), paged::backlog_of(entry)),
             }
         };
+
         let mut retries = Backlog::RETRIES;
         loop {
             let (result, bytes) = self.transact(host, &id.bucket, timeout, body).await?;

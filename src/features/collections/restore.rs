@@ -72,6 +72,7 @@ impl Collections {
             Portion::decode(document).ok_or_else(|| Error::bad_parameter(invalid))?;
         let id = ObjectId::new(bucket.clone(), key);
         let head = tree.head(bucket);
+
         let body = |view: &mut View| {
             let is_used = view.get(&head).is_some();
             let exists = !document.overwrite && view.get(&id).is_some();
@@ -87,6 +88,7 @@ impl Collections {
             }
             PagesOutcome::Stored
         };
+
         let outcome = self.transact(host, bucket, TIMEOUT, body).await?;
         if outcome == PagesOutcome::Stored {
             self.metrics.collections.pages_created.inc_by(pages.len() as u64);

@@ -84,11 +84,13 @@ pub(super) async fn run(collections: Arc<Collections>, replica: Replica, layouts
     let me = replica.identity().store();
     let unchanged = Unchanged::default();
     replica.observe_commits(unchanged.clone());
+
     let mut due_times = BTreeMap::new();
     let mut swept_layout = 0;
     loop {
         clock.sleep(TURN).await;
         let Some(layout) = layouts.newest() else { continue };
+
         let members = layout.members();
         let turn = clock.wall().0 / TURN.as_millis() as u64;
         if members.get(turn as usize % members.len().max(1)).is_none_or(|member| member.store != me) {
@@ -98,6 +100,7 @@ pub(super) async fn run(collections: Arc<Collections>, replica: Replica, layouts
             unchanged.clear();
             due_times.clear();
         }
+
         // In a closed bucket, a tree's key may still be on its way from a fleet that has given way.
         for bucket in layout.buckets_with_transactions().filter(|bucket| layout.closed_partitions(Some(bucket)) == 0) {
             let due = due_times.entry(bucket.clone()).or_insert(NEXT_TURN);

@@ -88,6 +88,7 @@ impl PageBuilder<'_> {
                 format!("{} is dropping most of its replicas; retry after the layout change", placement.bucket);
             return Err(Error::refused(ErrorCode::QuorumUnavailable, detail).into());
         }
+
         let mut cursor = Cursor::default();
         cursor.cluster = newest.cluster().bits() as u64;
         cursor.feed = self.feed;
@@ -95,6 +96,7 @@ impl PageBuilder<'_> {
         cursor.collected_before = newest.version();
         cursor.removed_stores = placement.snapshot.chain.removed_stores().len() as u64;
         cursor.scan = scan.then(Bytes::new);
+
         let overlaps = scan && self.options.complete && !buggify.injects(Bug::PageSkipsWritesInFlight);
         let overlap_ms = if overlaps { super::complete::OVERLAP_MS } else { 0 };
         let margin = 2 * feeds.max_clock_drift.as_millis() as u64;
@@ -112,16 +114,19 @@ impl PageBuilder<'_> {
             }
         });
         let pages = pages.await;
+
         let start_of = |(store, page): (StoreId, &LogPage)| {
             let mut log = cursor.log(store);
             log.position = if page.status() == LogStatus::Read { page.end } else { by_time };
             log
         };
         let logs: Vec<LogCursor> = placement.members().zip(&pages).map(start_of).collect();
+
         let round = Round::new(*placement, buggify, &cursor, pages)?;
         if !round.check(&cursor)? {
             return Err(self.unavailable(round.has_layout_mismatch));
         }
+
         cursor.can_complete = self.options.complete;
         cursor.waits_for_locks = self.options.complete;
         cursor.logs = logs.into_iter().filter(|log| !log.is_at_start()).collect();
@@ -149,6 +154,7 @@ impl PageBuilder<'_> {
             trace: self.options.trace.map(|trace| trace.id),
             now: self.feeds.peers.clock().now().earliest(),
         };
+
         // A listing repairs nothing, so a tombstone in it may yet be lost with its only replica.
         let trusts_tombstones = self.feeds.env.buggify.breaks(bugs::FEED_SCAN_TRUSTS_TOMBSTONE);
         let mode = if trusts_tombstones { ListMode::Usual } else { ListMode::WithDisputed };
@@ -156,6 +162,7 @@ impl PageBuilder<'_> {
         if !page.gaps.is_empty() {
             return Err(self.unavailable(false));
         }
+
         let keys: Vec<Key> = page.keys.into_iter().filter_map(|(key, _)| Key::new(key).ok()).collect();
         let (count, changes) = self.read_keys(&keys, &LogOwners::new(), cursor).await?;
         cursor.scan = if count < keys.len() { Some(keys[count - 1].as_bytes().clone()) } else { page.upto };
@@ -168,6 +175,7 @@ impl PageBuilder<'_> {
         let buggify = &feeds.env.buggify;
         let replicas = newest.settings(placement.bucket).effective_n(newest);
         let share = (2 * options.limit * replicas / newest.members().len() + SPARE_ENTRIES).min(options.limit);
+
         let pages = self.read_logs(|store| {
             let log = cursor.log(store);
             let skips = log.is_at_start() && cursor.layout < newest.version();
@@ -182,6 +190,7 @@ impl PageBuilder<'_> {
                 ..ReadLog::default()
             }
         });
+
         let mut round = Round::new(*placement, buggify, cursor, pages.await)?;
         loop {
             let has_majority = round.check(cursor)?;
@@ -189,6 +198,7 @@ impl PageBuilder<'_> {
             if !has_majority && keys.is_empty() {
                 return Err(self.unavailable(round.has_layout_mismatch));
             }
+
             let needs_owners = options.complete && !buggify.injects(Bug::PageIgnoresLogOwners);
             let owners = if needs_owners { round.log_owners() } else { LogOwners::new() };
             let (count, changes) = match self.read_keys(&keys, &owners, cursor).await {
@@ -202,6 +212,7 @@ impl PageBuilder<'_> {
                     continue;
                 }
             };
+
             let read: BTreeSet<&Bytes> = keys[..count].iter().map(Key::as_bytes).collect();
             let heads = round.heads();
             let is_complete = options.complete && round.is_complete(&read, has_majority);
@@ -219,6 +230,7 @@ impl PageBuilder<'_> {
             let page = logs.read(store, ReadLog { feed: self.feed, ..request_for(store) }, timeout);
             async move { (store, page.await) }
         };
+
         let mut reads: FuturesUnordered<_> = self.placement.members().map(read).collect();
         let mut pages = BTreeMap::new();
         let began = env.clock.now();
@@ -286,6 +298,7 @@ impl PageBuilder<'_> {
         let trace = self.options.trace;
         let kind = self.placement.snapshot.newest().settings(&id.bucket).kind();
         let timeout = self.time_left();
+
         let (answer, state) = if kind == BucketKind::Linearizable {
             let operation = Operation::new(Action::Read);
             let trace = trace.map(|trace| trace.id);
@@ -310,6 +323,7 @@ impl PageBuilder<'_> {
             let state = answer.etag;
             (answer, state)
         };
+
         Ok((Change::of_read(id.key, answer, self.options.values), state))
     }
 

@@ -83,12 +83,14 @@ impl Feeds {
             }
             cursor.can_complete = options.complete;
         }
+
         let _slot = RequestSlot::take(&self.metrics.changes.requests)?;
         let clock = &self.env.clock;
         let mut interrupted = self.interrupted.subscribe();
         let mut layouts = self.layout_manager.changes();
         let mut request = FeedRequest { feeds: self, host, bucket, options, cursor };
         let wait_until = clock.now() + options.wait;
+
         loop {
             let (Progress { changes, more, is_complete, transactions, heads }, mut cursor) = request.attempt().await?;
             let wait = wait_until.since(clock.now());
@@ -144,12 +146,14 @@ impl FeedRequest<'_> {
         let permit = feeds.env.timeout(options.timeout / 2, feeds.pages.acquire()).await;
         let busy = || format!("this node is building {MAX_PAGES} other change feed pages; retry later");
         let _permit = permit.map_err(|_| Error::overloaded(busy()))?;
+
         host.check_serving()?;
         let snapshot = feeds.layout_manager.snapshot().ok_or(Failure::LayoutMismatch)?;
         self.cursor.iter().try_for_each(|cursor| self.check_feed(cursor))?;
         if self.cursor.as_ref().is_some_and(|cursor| cursor.layout > snapshot.newest().version()) {
             return Err(Failure::LayoutMismatch);
         }
+
         let feed = snapshot.newest().settings(bucket).feed().ok_or_else(|| Error::changes_disabled(bucket))?;
         let page =
             PageBuilder { feeds, host, placement: Placement { snapshot: &snapshot, bucket }, feed, options, deadline };
@@ -160,11 +164,13 @@ impl FeedRequest<'_> {
                 .insert(page.start(!options.cursor.as_ref().is_some_and(ChangeCursor::is_now)).await?)
                 .clone(),
         };
+
         let was_scanning = cursor.scan.is_some();
         let mut progress = next_page(&page, &mut cursor).await?;
         if was_scanning && cursor.scan.is_none() && progress.changes.is_empty() {
             progress = next_page(&page, &mut cursor).await?;
         }
+
         // The reads may have used a later generation of the bucket.
         if options.complete && !progress.changes.is_empty() {
             page.confirm_feed().await?;

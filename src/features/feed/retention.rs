@@ -61,10 +61,12 @@ impl Feeds {
             let ChangeLogOptions { retention, max_bytes } = options();
             let wall = clock.wall();
             let now = clock.now();
+
             let has_stalled = now.since(std::mem::replace(&mut last_check, now)) > 2 * TRIM_INTERVAL;
             if (has_stalled || !self.peers.up().are_all_up()) && !self.env.buggify.injects(Bug::TrimUnreadableLog) {
                 readable_since = now + DETECTION_TIME;
             }
+
             let uses_age = now.since(readable_since) >= retention.min(GRACE) && replica.identity().is_clock_confirmed();
             let oldest = if uses_age { wall.0.saturating_sub(retention.as_millis() as u64) } else { 0 };
             match replica.upkeep().trim_change_logs(Wall(oldest), max_bytes as u64).await {

@@ -139,12 +139,14 @@ impl<'a> Round<'a> {
             if page.status() == LogStatus::Trimmed {
                 return Err(CursorExpiry::Trimmed);
             }
+
             let is_ahead = page.newest_layout > newest.version();
             round.has_layout_mismatch |= is_ahead || page.status() == LogStatus::UnknownFeed;
             let page = Some(page).filter(|page| page.status() == LogStatus::Read && !is_ahead);
             // An unsynced member may lack writes that it once stored, and refuses the reads of those that it has.
             let is_synced = |page: &LogPage| page.end_layout > 0 || buggify.injects(Bug::PageCountsUnsyncedLog);
             let page = page.filter(|page| !cursor.can_complete || is_synced(page));
+
             let must_wait = |partition| {
                 placement.is_deferred(store, partition)
                     || cursor.can_complete && placement.is_left_out_of_reads(store, partition)
@@ -157,6 +159,7 @@ impl<'a> Round<'a> {
             };
             let entries = page.as_ref().map_or(&[][..], |page| &page.entries);
             let ready_entries = entries.iter().take_while(|entry| !is_deferred(&entry.key)).count();
+
             let mut cursor = cursor.log(store);
             cursor.is_broken |= page.as_ref().is_some_and(|page| page.rewound);
             cursor.is_broken |= entries.iter().any(|entry| entry.key.is_empty());
@@ -172,6 +175,7 @@ impl<'a> Round<'a> {
         if !may_lack_logs && self.sources.iter().all(|source| source.page.is_some()) {
             return Ok(true);
         }
+
         let mut has_majority = true;
         for partition in self.placement.partitions() {
             let owners = self.placement.owners(partition);
@@ -180,6 +184,7 @@ impl<'a> Round<'a> {
             if !may_lack_logs || self.buggify.breaks(bugs::FEED_IGNORES_LOST_LOGS) {
                 continue;
             }
+
             // A witness has logged every delete that the partition has collected since the consumer caught up.
             let intact = members.clone().filter(|source| !source.cursor.is_broken);
             let is_witness = |page: &LogPage| page.missed_gc.binary_search(&partition.0).is_err();
@@ -199,6 +204,7 @@ impl<'a> Round<'a> {
             let entry = page.as_ref()?.entries[..*ready_entries].get(index)?;
             Some(Reverse((entry.position.time, source, index, &entry.key)))
         };
+
         let mut next: BinaryHeap<_> = (0..self.sources.len()).filter_map(|source| entry(source, 0)).collect();
         let mut keys = Vec::new();
         let mut seen = BTreeSet::new();
@@ -272,6 +278,7 @@ impl<'a> Round<'a> {
         let mut is_caught_up = true;
         let mut reached_layout = u64::MAX;
         cursor.logs.clear();
+
         for source in &self.sources {
             let mut log = source.cursor;
             let mut is_at_head = false;
@@ -290,10 +297,12 @@ impl<'a> Round<'a> {
             reached_layout = reached_layout.min(layout);
             cursor.logs.push(log);
         }
+
         if is_caught_up {
             cursor.logs.iter_mut().for_each(|log| log.is_broken = false);
         }
         cursor.logs.retain(|log| !log.is_at_start());
+
         cursor.layout = snapshot.newest().version();
         cursor.collected_before = cursor.collected_before.max(reached_layout);
         if cursor.collected_before >= cursor.layout {

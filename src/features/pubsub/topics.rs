@@ -68,6 +68,7 @@ impl Topics {
                 format!("{} MiB of subscriptions or {} KiB of patterns", MAX_BYTES >> 20, MAX_PATTERN_BYTES >> 10);
             return Err(Error::overloaded(format!("this node already has {limits}")));
         }
+
         if is_new_pattern {
             let cost = self.search_cost + search_cost(name);
             if cost > MAX_SEARCH_COST {
@@ -80,6 +81,7 @@ impl Topics {
             self.search_cost = cost;
             self.pattern_bytes += name.len();
         }
+
         self.bytes += SUBSCRIPTION_BYTES + name.len();
         let subscriptions = self.by_kind[*kind as usize].entry(name.clone()).or_default();
         subscriptions.insert(subscriber.id(), Subscription { subscriber, since: now });

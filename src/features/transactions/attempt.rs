@@ -107,6 +107,7 @@ impl<'a> Attempt<'a> {
         let mut loader = PageLoader::new(&registers.transactor.proposer);
         let mut view = self.new_view(&loader).await;
         let keys_loader = KeyLoader::new(registers, self.memory);
+
         loop {
             let need = compute(view.key_count() > HEAVY_KEYS, || view.next()).await?;
             if let (Need::Load(keys) | Need::Lock(keys), None) = (&need, &self.slot)
@@ -155,6 +156,7 @@ impl<'a> Attempt<'a> {
                 Need::Commit => break,
             }
         }
+
         self.commit(view.into_writes()).await.map(|()| output)
     }
 
@@ -234,6 +236,7 @@ impl<'a> Attempt<'a> {
         let frees_space = record.frees_space();
         let mut plan = registers.plan(Step::Commit { at: attempt.version, record: encoded, frees_space })?;
         plan.timeout = (plan.timeout + transfer_time).min(registers.time_left());
+
         // From here on, only the slot can tell whether a lock may be released without its write.
         let locked = std::mem::take(&mut self.to_unlock);
         let free_at = match registers.send(&registers.slot(slot.id), plan).await.map(|result| result.applied) {
@@ -248,6 +251,7 @@ impl<'a> Attempt<'a> {
                 _ => Err(Error { outcome: Outcome::NotApplied, ..error }),
             },
         };
+
         let free_at = match free_at {
             Ok(version) => version,
             Err(error) => {
@@ -255,6 +259,7 @@ impl<'a> Attempt<'a> {
                 return Err(error.into());
             }
         };
+
         let mut writes = record.writes;
         let change = |id: ObjectId| {
             let change = writes.remove(&id).map_or(Change::Keep, Change::to);

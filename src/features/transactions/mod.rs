@@ -105,6 +105,7 @@ pub(crate) async fn run(registers: &Registers, host: &dyn TransactionHost, body:
     let _admitted = proposer.coordinator().admit()?;
     let age = Age { began: env.clock.wall(), tiebreak: env.entropy.u64() };
     let memory = registers.transactor.memory.share();
+
     let mut aborts = 0;
     loop {
         let error = match Attempt::new(registers, &memory, age, aborts).run(host, body).await {

@@ -95,6 +95,7 @@ impl Recovery {
             let start = self.0.env.entropy.below(locks.len() as u64);
             locks.rotate_left(start as usize);
         }
+
         let checked = &CheckedAttempts::default();
         let settle = |id: ObjectId| async move {
             let settled = self.settle_if_overdue(&id, checked).await;
@@ -107,6 +108,7 @@ impl Recovery {
             }
             settled.unwrap_or(false)
         };
+
         for group in locks.chunks(STEPS_IN_FLIGHT) {
             if !concurrently(group.to_vec(), settle).collect::<Vec<_>>().await.contains(&true) {
                 break;
@@ -191,6 +193,7 @@ impl Recovery {
                 continue;
             }
             let (slots, true) = self.list_slots(bucket).await? else { return Err(incomplete_list()) };
+
             let registers = &self.registers(bucket);
             let version_of = |id: SlotId| async move {
                 let version = match access {
@@ -201,6 +204,7 @@ impl Recovery {
                 };
                 Ok::<_, Error>(((bucket.clone(), id), version))
             };
+
             let slots = slots.into_iter().filter(|id| stores.contains(&id.store)).collect();
             for found in concurrently(slots, version_of).collect::<Vec<_>>().await {
                 versions.extend([found?]);

@@ -74,6 +74,7 @@ impl Registers {
                 uncertain = uncertain.or(own_doubt);
             }
             plan.operation.first_attempt = plan.operation.first_attempt.or(result.first_attempt);
+
             first_met.take_if(|(attempt, _)| *attempt != lock.attempt);
             let (_, since) = *first_met.get_or_insert((lock.attempt, sent));
             if plan.operation.outranks(&lock) || self.is_overdue(&lock, since) {
@@ -85,6 +86,7 @@ impl Registers {
                 self.transactor.metrics.transactions.waits.inc();
                 self.pause(1).await;
             }
+
             if !self.pause(0).await {
                 break blocked_error(id, &plan, "which did not finish in time");
             }

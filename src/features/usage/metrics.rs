@@ -25,9 +25,11 @@ impl Usage {
         let stores = self.measure_stores(|_| true).buckets;
         let caches = self.cache_sizes.lock().0.clone();
         let quota_used = self.exchange.lock().quota_used.clone();
+
         let stored = stores.iter().map(|(bucket, measured)| (bucket.as_str(), measured.local));
         let sizes: BTreeMap<&str, Size> =
             stored.chain(caches.iter().map(|(name, size)| (name.as_str(), *size))).collect_map();
+
         let configured = layout.spec().buckets.iter().filter(|(_, settings)| settings.is_configured());
         let mut in_use: Vec<&str> = configured.map(|(bucket, _)| bucket.as_str()).collect();
         in_use.extend(sizes.keys().copied().chain(requests.keys().map(String::as_str)));
@@ -40,18 +42,21 @@ impl Usage {
             .chain(leaders(quota_used.iter().map(|(bucket, used)| (bucket.as_str(), (used * 1e3) as u64))))
             .chain(kept)
             .chain(new);
+
         let mut labels = BTreeSet::from([StoreMetrics::OTHERS]);
         for name in candidates {
             if labels.len() <= BucketMetrics::MAX_NAMED {
                 labels.insert(name);
             }
         }
+
         let mut totals: BTreeMap<&str, Size> = labels.iter().map(|label| (*label, Size::default())).collect_map();
         for (name, size) in &sizes {
             let total = totals.entry(if labels.contains(name) { name } else { StoreMetrics::OTHERS }).or_default();
             total.keys += size.keys;
             total.bytes += size.bytes;
         }
+
         series.retain(|label, _| labels.contains(label.as_str()));
         let quota_used: BTreeMap<&str, f64> =
             quota_used.iter().map(|(bucket, used)| (bucket.as_str(), *used)).collect_map();
@@ -60,6 +65,7 @@ impl Usage {
             own.keys = total.keys;
             own.quota_used = quota_used.get(label).copied().unwrap_or_default();
         }
+
         let bytes: Vec<(&str, u64)> = totals.into_iter().map(|(label, total)| (label, total.bytes)).collect();
         self.node.metrics.store.set_buckets(&bytes);
     }

@@ -50,6 +50,7 @@ impl Usage {
         // The owners in newer layouts may not have the data yet.
         let layout = &snapshot.chain.live()[0];
         let up = self.node.peers.up();
+
         let start_sum = |(stored, generation): (Bucket, u64)| {
             let bucket = stored.parent().unwrap_or_else(|| stored.clone());
             let is_current = generation == snapshot.newest().settings(&bucket).generation;
@@ -59,6 +60,7 @@ impl Usage {
                 measured: Measured::default(),
             })
         };
+
         let mut sums = BTreeMap::<Box<[u8]>, Option<Sum>>::new();
         for partition in layout.grid().partitions() {
             let is_counted = self.node.replica.upkeep().visit_sizes(partition, |stored, size| {
@@ -83,6 +85,7 @@ impl Usage {
             });
             sizes.is_counting |= !is_counted;
         }
+
         for Sum { bucket, measured, .. } in sums.into_values().flatten() {
             let total = sizes.buckets.entry(bucket).or_default();
             total.local.keys += measured.local.keys;

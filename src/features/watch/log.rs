@@ -144,6 +144,7 @@ impl KeyLog {
         let Some(mut next) = next else {
             return ChangedKeys { position: at(log.end()), reset: true, ..ChangedKeys::default() };
         };
+
         let mut keys = BTreeSet::new();
         let mut bytes = 0;
         for key in log.keys.range((next - log.first) as usize..) {

@@ -104,9 +104,11 @@ impl Watches {
             ended: watch::Sender::default(),
         };
         let source = self.sources.open(bucket, self.env.clock.now(), create)?;
+
         if !self.env.buggify.breaks(bugs::WATCH_SKIPS_PREPARED_COMMITS) {
             source.is_complete.get_or_try_init(|| self.replica.wait_for_prepared_commits()).await.ok()?;
         }
+
         let mut layouts = self.layouts.changes();
         self.reset_if_view_changed(bucket, &source);
         let mut poll =

@@ -58,6 +58,7 @@ impl Watches {
             forwarded: Semaphore::new(MAX_FORWARDED),
             waiting: Semaphore::new(MAX_WAITING),
         });
+
         replica
             .observe_commits(CommitReporter { watches: Arc::downgrade(&this), sources: Arc::clone(&this.sources.len) });
         peers.register(Arc::clone(&this), |this, caller: Caller, request| async move {

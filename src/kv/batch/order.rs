@@ -16,10 +16,12 @@ pub(crate) async fn run_in_order<F: Future<Output = Result<Vec<BatchResult>, Err
     if rounds.len() < 2 {
         return run(operations.into_iter().map(BatchItem::from).collect()).await;
     }
+
     let fail = |at: usize, error: &Error| BatchResult::failure(matches!(operations[at], Operation::Get(..)), error);
     let detail = "an earlier operation on this key has an unknown outcome, so this one was not sent";
     let unsent = Error::refused(ErrorCode::ReplicasFailed, detail);
     let mut results: Vec<_> = (0..operations.len()).map(|at| fail(at, &unsent)).collect();
+
     let mut in_doubt = BTreeSet::new();
     for (number, mut round) in rounds.into_iter().enumerate() {
         round.retain(|at| !in_doubt.contains(operations[*at].id()));
@@ -29,6 +31,7 @@ pub(crate) async fn run_in_order<F: Future<Output = Result<Vec<BatchResult>, Err
             Err(error) if number == 0 => return Err(error),
             Err(error) => round.iter().map(|at| fail(*at, &error)).collect(),
         };
+
         for (at, result) in round.into_iter().zip(done) {
             if result.error().is_some_and(|error| error.outcome == Outcome::Unknown) {
                 in_doubt.insert(operations[at].id());
@@ -36,6 +39,7 @@ pub(crate) async fn run_in_order<F: Future<Output = Result<Vec<BatchResult>, Err
             results[at] = result;
         }
     }
+
     Ok(results)
 }
 

@@ -26,6 +26,7 @@ impl<C> BucketHandle<C> {
         let timeout = self.overrides.timeout.unwrap_or(BUILD_TIMEOUT);
         let is_wanted =
             |index: &IndexStatus| index.name == name && index.fields == spec.fields && index.scope == spec.scope;
+
         let mut outcome = Outcome::NotApplied;
         let mut polls = 0;
         loop {
@@ -39,11 +40,13 @@ impl<C> BucketHandle<C> {
                     outcome = Outcome::Applied;
                 }
             }
+
             if polls > 0 {
                 clock.sleep(POLL_BACKOFF.ceiling(polls)).await;
             }
             polls += 1;
         }
+
         let detail = format!(
             "too few replicas have built index {name} after {timeout:?}; the build continues, see `quorate index show {} \
              {name}`",

@@ -236,13 +236,16 @@ impl Lock {
                 _ => return Err(error),
             },
         };
+
         let renewed_at = watch::Sender::new(Some(sent));
         let clock = Arc::clone(&self.env.clock);
         let lease = Arc::new(Lease { renewed_at, duration: self.lease_duration, clock });
+
         let (release, stop) = oneshot::channel();
         let (report, released) = oneshot::channel();
         let holder = Holder { lock: self.clone(), id, version, lease: Arc::clone(&lease) };
         self.env.tasks.spawn(async move { drop(report.send(holder.run(stop).await)) });
+
         let guard = LockGuard { key: self.key.clone(), fencing_token: version, lease, release, released };
         if guard.is_lost() {
             let detail = "taking the lock took longer than its TTL allows; use a longer TTL";

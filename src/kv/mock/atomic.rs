@@ -65,6 +65,7 @@ impl MockKv {
                 let Value { bytes, content_type, meta } = value?;
                 Some(Entry { value: bytes, content_type, meta, written_at, expires_at })
             });
+
         let applied = execute(&mut register, &self.operation(state, &request)?, now);
         let options = WriteOptions {
             context: Some(ContextToken(self.keys.sign(
@@ -76,6 +77,7 @@ impl MockKv {
             return_body: request.returns_value(),
             ..request.options.clone()
         };
+
         let value =
             register.entry.map(|Entry { value, content_type, meta, .. }| Value { bytes: value, content_type, meta });
         let plain = WriteRequest { options, expires_at: applied.expires_at, ..WriteRequest::new(id.clone(), value) };

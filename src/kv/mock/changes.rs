@@ -89,6 +89,7 @@ impl MockKv {
         let feed = state.buckets.feed(bucket);
         let head = *state.log.head.borrow();
         let expiries = state.log.expiries;
+
         let mut position = match &options.cursor {
             Some(cursor) if !cursor.is_now() => Position::parse(cursor, bucket, &options.prefix)?,
             start => {
@@ -100,9 +101,11 @@ impl MockKv {
             let detail = "the cursor has expired; discard the copy and start again without a cursor";
             return Err(Error::bad_parameter(detail).with_reason(ErrorReason::CursorExpired));
         }
+
         let in_scope = |id: &ObjectId| id.bucket == *bucket && id.key.as_bytes().starts_with(&options.prefix);
         let due = state.log.latest.iter().filter(|(id, sequence)| **sequence > position.after && in_scope(id));
         let mut due: BTreeMap<u64, ObjectId> = due.map(|(id, sequence)| (*sequence, id.clone())).collect_map();
+
         let mut changes = Vec::new();
         let mut bytes = 0;
         while changes.len() < options.limit
@@ -117,6 +120,7 @@ impl MockKv {
                 changes.push(change);
             }
         }
+
         Ok(ChangePage::new(changes, position.encode(bucket, &options.prefix), !due.is_empty()))
     }
 }

@@ -54,6 +54,7 @@ fn status_of(mock: &MockKv, state: &State, index: &Index) -> IndexStatus {
             codec.rows(&value.bytes, value.content_type.as_deref(), &mut skipped);
         }
     }
+
     let built = |node: &str| IndexProgress {
         node: node.into(),
         state: BuildState::Built,

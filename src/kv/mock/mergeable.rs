@@ -40,6 +40,7 @@ impl MockKv {
             below_attempts: Default::default(),
             drops_expired_before: Wall(u64::MAX),
         };
+
         let local = state.objects.get(id).cloned().unwrap_or_default();
         if request.is_touch() && !local.is_live(now) {
             return Err(Error::no_value());
@@ -48,6 +49,7 @@ impl MockKv {
             Applied::Written(minted) => (minted.object, false),
             Applied::Replayed(_) => (local, true),
         };
+
         let answer = request.update_answer(&object, tokens_of(&self.keys, id, 0, &object), counted);
         state.objects.insert(id.clone(), object);
         Ok(WriteAnswer { replayed, explain: options.explain.then(Default::default), ..answer })

@@ -18,6 +18,7 @@ pub(super) fn run(mock: &MockKv, request: &TransactionRequest) -> Result<Transac
     if let Some((error, false)) = failure {
         return Err(error);
     }
+
     if state.buckets.kind(&request.bucket) != BucketKind::Linearizable {
         return Err(not_linearizable_error(&request.bucket));
     }
@@ -25,8 +26,10 @@ pub(super) fn run(mock: &MockKv, request: &TransactionRequest) -> Result<Transac
     for value in request.operations.iter().filter_map(|(_, operation)| operation.value()) {
         crate::kv::index::check_elements(state.buckets.indexes_of(&request.bucket), value)?;
     }
+
     let rules = mock.bucket_rules(&state, &request.bucket);
     let plan = TransactionPlan::new(request, &rules, MergeRules::default().idempotency_window, state.wall)?;
+
     state.wall = Wall(state.wall.0 + 1);
     let mut view = View::new(state.wall, Isolation::Lock);
     let mut output = Ok(Default::default());
@@ -49,6 +52,7 @@ pub(super) fn run(mock: &MockKv, request: &TransactionRequest) -> Result<Transac
             Need::Pages | Need::Commit => break,
         }
     }
+
     for (id, entry) in view.into_writes() {
         let register = state.registers.entry(id.clone()).or_default();
         (register.entry, register.version) = (entry, register.version.next(0));
@@ -56,5 +60,6 @@ pub(super) fn run(mock: &MockKv, request: &TransactionRequest) -> Result<Transac
             state.log.record(id);
         }
     }
+
     plan.answer(output).and_then(|answer| failure.map_or(Ok(answer), |(error, _)| Err(error)))
 }

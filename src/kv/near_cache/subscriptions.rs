@@ -85,12 +85,14 @@ impl Inner {
         if running.len() >= MAX_SUBSCRIPTIONS {
             return None;
         }
+
         let subscription = Arc::<Subscription>::default();
         let stop = CancellationToken::new();
         let entry =
             Running { subscription: Arc::clone(&subscription), last_miss: now, _stop: stop.clone().drop_guard() };
         running.insert(bucket.clone(), entry);
         drop(running);
+
         let kv = Arc::clone(self.source.inner());
         let task =
             Task { cache: Arc::downgrade(self), bucket: bucket.clone(), subscription: Arc::clone(&subscription) };
@@ -146,8 +148,10 @@ impl Task {
                     if is_outage(&error) { backoff } else { REJECTED_DELAY }
                 }
             };
+
             self.subscription.started.cancel();
             env.clock.sleep(pause).await;
+
             let cache = self.cache.upgrade()?;
             let last_miss = cache.subscriptions.lock().get(&self.bucket)?.last_miss;
             if cache.clock.now() > last_miss + cache.max_staleness + POLL_WAIT {

@@ -42,9 +42,11 @@ impl TransactionPlan {
                 format!("a transaction can have at most {MAX_OPERATIONS} conditions and as many operations; split it");
             return Err(Error { detail, ..TooLarge::Keys.into() });
         }
+
         let check = |(key, condition): &(_, _)| {
             (request.id(key), Operation { condition: Some(*condition), ..Operation::new(Action::Read) })
         };
+
         let convert = |(position, (key, operation)): (usize, &(_, KeyOperation))| {
             let id = request.id(key);
             let (write, ttl) = match operation.clone() {
@@ -60,12 +62,14 @@ impl TransactionPlan {
                 KeyOperation::Delete => (WriteRequest::delete(id.clone()), Default::default()),
                 KeyOperation::Increment(amount, ttl) => (WriteRequest::increment(id.clone(), amount), ttl),
             };
+
             // A bucket may reject unconditional writes.
             let condition = request.conditions.iter().find(|(own, _)| own == key).map(|(_, condition)| *condition);
             let write = WriteRequest { condition, options: WriteOptions { ttl, ..WriteOptions::default() }, ..write };
             let operation = write.to_operation(rules, now).map_err(|error| at("ops", position, error))?;
             Ok((id, Operation { condition: None, ..operation }))
         };
+
         Ok(Self {
             conditions: request.conditions.iter().map(check).collect(),
             operations: request.operations.iter().enumerate().map(convert).collect::<Result<_, Error>>()?,
@@ -105,6 +109,7 @@ impl TransactionPlan {
                     return Receipt { results, rejection: rejection.code().into(), position, ..receipt };
                 }
             }
+
             if has_result {
                 let has_value = matches!(operation.action, Action::Read | Action::Increment(..));
                 let result = result_of(view, id, has_value.then_some(self.max_value));
@@ -124,6 +129,7 @@ impl TransactionPlan {
         if output == Err(Rejection::RetryTooOld) {
             return Err(Error::retry_too_old());
         }
+
         let damaged = || Error::new(ErrorCode::Internal, Outcome::Unknown, "the transaction's receipt is damaged");
         let receipt = output.ok().and_then(|bytes| Receipt::decode(bytes).ok()).ok_or_else(damaged)?;
         if receipt.fingerprint != self.fingerprint {
@@ -133,10 +139,12 @@ impl TransactionPlan {
         if receipt.is_too_large {
             return Err(TooLarge::Results.into());
         }
+
         let results: Vec<_> = receipt.results.into_iter().map(KeyResult::from).collect();
         let Some(rejection) = receipt.rejection.try_into().ok().and_then(Rejection::from_code) else {
             return Ok(TransactionAnswer { results, replayed: receipt.replayed });
         };
+
         let position = receipt.position as usize;
         let is_condition = rejection == Rejection::ConditionFailed;
         let (list, steps) = if is_condition { ("conditions", &self.conditions) } else { ("ops", &self.operations) };

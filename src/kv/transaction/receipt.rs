@@ -53,6 +53,7 @@ pub(super) fn fingerprint(request: &TransactionRequest) -> Vec<u8> {
             hasher.update(&(part.len() as u64).to_be_bytes()).update(part);
         }
     };
+
     for (key, condition) in &request.conditions {
         match condition {
             Condition::Absent => add(&[b"absent", key.as_bytes()]),
@@ -60,6 +61,7 @@ pub(super) fn fingerprint(request: &TransactionRequest) -> Vec<u8> {
             Condition::Version(version) => add(&[b"version", key.as_bytes(), &version.0.to_be_bytes()]),
         }
     }
+
     for (key, operation) in &request.operations {
         match operation {
             KeyOperation::Get => add(&[b"get", key.as_bytes()]),
@@ -80,5 +82,6 @@ pub(super) fn fingerprint(request: &TransactionRequest) -> Vec<u8> {
             value.meta.iter().for_each(|(name, text)| add(&[b"meta", name.as_bytes(), text.as_bytes()]));
         }
     }
+
     hasher.finalize().as_bytes()[..16].to_vec()
 }

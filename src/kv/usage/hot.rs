@@ -143,6 +143,7 @@ impl HotSpots {
         name.extend_from_slice(sample.bucket.as_str().as_bytes());
         name.push(b'/');
         let prefix = name.len();
+
         let total = Load { requests: sample.weight, bytes: sample.weight.saturating_mul(sample.bytes), samples: 1 };
         let per_key = Load { bytes: total.bytes / keys.len().max(1) as u64, ..total };
         let mut add = |dimension: Dimension, own: &[u8], load| {
@@ -151,12 +152,14 @@ impl HotSpots {
             name.extend_from_slice(&own[..own.len().min(MAX_KEY_LEN)]);
             slot.sketches[dimension as usize].add(name, load);
         };
+
         keys.iter().for_each(|key| add(Dimension::Key, key.as_ref(), per_key));
         if let Some(delimiter) = sample.delimiter {
             for key in keys.iter().map(AsRef::as_ref).chain(group) {
                 add(Dimension::Group, key.split(|byte| *byte == delimiter).next().unwrap_or(key), per_key);
             }
         }
+
         name.truncate(prefix);
         name.extend_from_slice(sample.client.token.as_ref().map_or("", |token| &token.name).as_bytes());
         name.push(b' ');

@@ -176,14 +176,17 @@ impl<'a> Metered<'a> {
         if threshold.is_zero() || took.saturating_sub(request.wait) < threshold {
             return;
         }
+
         meter.metrics.quorum.slow.inc();
         let Some(left_out) = meter.slow_log.try_log(now) else { return };
+
         let key = if let Target::Group(group) = &request.target { Some(group) } else { request.target.keys().first() };
         let logs_keys = meter.logs_keys.load(Ordering::Relaxed);
         let key_id =
             key.zip(meter.token_keys.lock().clone()).map(|(key, keys)| keys.key_id(request.bucket.as_str(), key));
         let problem =
             ended.problem.and_then(|it| if logs_keys { Some(it.to_string()) } else { ended.error.map(str::to_owned) });
+
         warn!(
             target: SLOW_LOG,
             verb = request.verb,

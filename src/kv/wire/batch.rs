@@ -300,11 +300,13 @@ impl OperationDocument {
                 "consistency level any counts hints, so it conflicts with sloppy=off; use level one",
             ));
         }
+
         let ttl = self.ttl.as_deref().map(str::parse).transpose();
         let key = self.idempotency_key.clone().map(Bytes::from);
         if key.as_ref().is_some_and(|key| !(1..=MAX_IDEMPOTENCY_KEY).contains(&key.len())) {
             return Err(Error::bad_parameter(format!("idempotency_key must be 1 to {MAX_IDEMPOTENCY_KEY} bytes")));
         }
+
         Ok(WriteOptions {
             w,
             durable: self.durable.unwrap_or(defaults.durable),
@@ -363,6 +365,7 @@ impl OperationDocument {
             meta: value.map(|value| value.meta.clone()).unwrap_or_default(),
             ..Self::default()
         };
+
         match operation {
             Operation::Get(_, options) => {
                 document.r = Some(LevelValue::Text(options.r.to_string()));
@@ -413,6 +416,7 @@ impl OperationDocument {
             BatchItem::Read(id, options) => return Self::of(Operation::Get(id, options)),
             BatchItem::Write(request) => request,
         };
+
         let mut document = Self::of(match value {
             Some(value) => Operation::Put(id, value, options),
             None => Operation::Delete(id, options),
@@ -423,12 +427,14 @@ impl OperationDocument {
         document.touch = (patch == Some(Patch::Touch)).then_some(true);
         document.one_round_trip = (lookup == AttemptLookup::Never).then_some(true);
         document.overwrite = overwrites.then_some(true);
+
         match condition {
             None => {}
             Some(Condition::Absent) => document.if_none_match = Some("*".to_owned()),
             Some(Condition::Exists) => document.if_match = Some("*".to_owned()),
             Some(Condition::Version(version)) => document.if_match = Some(version.to_string()),
         }
+
         if patch.is_some() {
             document.op = "patch".to_owned();
         }

@@ -395,6 +395,7 @@ impl ProblemDocument {
             None if self.code == cache::ORIGIN_FAILED => (ErrorCode::Unexpected, self.detail),
             None => (unknown_code(self.status), format!("{} {}: {}", self.status, self.code, self.detail)),
         };
+
         // Some reasons have an HTTP code of their own.
         let reason = self.reason.as_deref().and_then(ErrorReason::parse).or_else(|| ErrorReason::parse(&self.code));
         Error {

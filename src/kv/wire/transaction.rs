@@ -206,6 +206,7 @@ impl TransactionOperation {
         if ttl.is_some() && expires_at.is_some() {
             return Err(Invalid::TwoExpiries);
         }
+
         let ttl = ttl.as_deref().map(str::parse).transpose()?.unwrap_or_default();
         let operation = match op {
             Verb::Get => KeyOperation::Get,
@@ -233,6 +234,7 @@ impl TransactionOperation {
             KeyOperation::Delete => (Verb::Delete, None, None, Lifetime::UNSPECIFIED),
             KeyOperation::Increment(amount, ttl) => (Verb::Increment, None, Some(*amount), *ttl),
         };
+
         Self {
             op,
             key: None,

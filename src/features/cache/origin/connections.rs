@@ -76,6 +76,7 @@ impl Connections {
             };
             builder.build()
         };
+
         let clients = if is_https { &self.https } else { &self.http };
         let cell = if is_pooled { &clients.pooled } else { &clients.unpooled };
         cell.get_or_try_init(build).await

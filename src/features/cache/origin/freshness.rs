@@ -45,17 +45,21 @@ impl Freshness {
         let cache_control = CacheControl::parse(headers, &stored.cache_control);
         let expires = fields::date(headers, header::EXPIRES).or(stored.expires);
         let date = fields::date(headers, header::DATE).filter(|date| *date > 0).unwrap_or(timing.received_at.0);
+
         // Section 4.2.1.
         let lifetime_ms = (cache_control.time_ms(SharedMaxAge).or_else(|| cache_control.time_ms(MaxAge)))
             .or_else(|| expires.map(|expires| expires.saturating_sub(date)));
+
         // Section 4.2.3. `Date` is rounded down to a second, so the apparent age is too.
         let apparent_age_ms = timing.received_at.0.saturating_sub(date) / 1000 * 1000;
         let corrected_age_ms = fields::age_ms(headers) + millis(timing.received.since(timing.sent));
+
         // Sections 3 and 4.1.
         let always_varies = fields::members(headers, header::VARY).iter().any(|name| name == "*");
         let may_store = !always_varies && !cache_control.has_any(&[NoStore, Private]);
         let is_temporary = matches!(status.as_u16(), 302 | 303 | 307);
         let is_cacheable = !is_temporary || lifetime_ms.is_some() || cache_control.has_any(&[Public]);
+
         Self {
             may_reuse: may_store && is_cacheable && !cache_control.has_any(&[NoCache]),
             initial_age_ms: apparent_age_ms.max(corrected_age_ms),
