@@ -579,12 +579,7 @@ mod tests {
         put(&kv, "1", None).unwrap();
         let any = kv.read(&id("k"), &ReadOptions { r: Level::Any, ..ReadOptions::default() });
         assert_eq!(any.unwrap_err().code, ErrorCode::BadParameter);
-        let any = list::page(
-            &kv,
-            &id("k").bucket,
-            &ListRange::default(),
-            &ListOptions { r: Level::Any, ..ListOptions::default() },
-        );
+        let any = list::page(&kv, &id("k").bucket, &ListOptions { r: Level::Any, ..ListOptions::default() });
         assert_eq!(any.unwrap_err().code, ErrorCode::BadParameter);
         let refused = |value: Value, key: usize| {
             let options = WriteOptions { idempotency_key: Some(vec![1; key].into()), ..WriteOptions::default() };

@@ -6,7 +6,7 @@ use super::*;
 use crate::kv::cache::{Lease, LeaseUpdate};
 use crate::kv::{
     BucketChange, BucketDefaults, ChangeOptions, ChangePage, Confirmation, Counted, ETag, IndexKv, KeyPage,
-    ListOptions, TransactionAnswer, TransactionRequest, WatchKv,
+    ListOptions, TransactionAnswer, TransactionRequest, WatchKv, WriteRequest,
 };
 use crate::platform::env::{BoxFuture, Tasks};
 use crate::protocol::causality::{MergeRules, Object, Payload, Supersedes, Write, write};

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use quorate::kv::ListOptions;
 use quorate::sim::net::{CrashKind, Link};
-use quorate::{Bucket, Kv as _, Level};
+use quorate::{Bucket, Level};
 use serde_json::json;
 
 use super::checks::{check_caches, is_unavailable};
