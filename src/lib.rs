@@ -156,14 +156,13 @@ pub mod admin {
             Replacement, RiskView, SkipRequest, TrackerView, WaitView,
         },
         kv::admin::{
-            Addresses, BucketDetails, BucketList, BucketSamples, BucketStatistics, BucketView, Buckets, CacheView,
-            ChangeView, ClockConfirmation, ConfirmedClock, DiskFault, DiskFaultView, DrainView, FaultKind,
-            FaultRequest, FaultView, FaultsView, GcBlocker, GuardRails, HealthWarning, HintTarget, HintsLeft,
-            HintsView, HintsWaited, InitView, MemberView, Members, OlderRing, Overlap, OwnerView, Owners,
-            PartitionView, Placement, Precondition, PurgeOptions, Reachability, ReadSamples, RegionView, RegionsView,
-            RepairBegun, RepairRequest, RepairView, RingView, ScrubView, SnapshotBegun, SnapshotMember,
-            SnapshotRequest, SnapshotView, SnapshotsView, StalenessCounts, StalenessView, Status, TombstonesView,
-            UnreachableMember, WorkerCommand, WorkerView, WorkersView,
+            Addresses, BucketDetails, BucketList, BucketSamples, BucketStatistics, BucketView, CacheView, ChangeView,
+            ClockConfirmation, ConfirmedClock, DiskFault, DiskFaultView, DrainView, FaultKind, FaultRequest, FaultView,
+            FaultsView, GcBlocker, HealthWarning, HintTarget, HintsLeft, HintsView, HintsWaited, InitView, MemberView,
+            Members, OlderRing, Overlap, OwnerView, Owners, PartitionView, Placement, Precondition, PurgeOptions,
+            Reachability, ReadSamples, RegionView, RegionsView, RepairBegun, RepairRequest, RepairView, RingView,
+            ScrubView, SnapshotBegun, SnapshotMember, SnapshotRequest, SnapshotView, SnapshotsView, StalenessCounts,
+            StalenessView, Status, TombstonesView, UnreachableMember, WorkerCommand, WorkerView, WorkersView,
         },
     };
 }

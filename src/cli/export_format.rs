@@ -126,7 +126,7 @@ impl ExportedSettings {
             max_siblings: Some(bucket.max_siblings).filter(|max| *max > usual.max_siblings),
             ttl: bucket.ttl.clone(),
             blind_writes: (!inherits_blind_writes).then(|| bucket.blind_writes.clone()),
-            protected: details.guard_rails.protected,
+            protected: details.protected,
             indexes,
         }
     }
@@ -140,7 +140,7 @@ impl ExportedSettings {
     pub(crate) fn missing_from(&self, bucket: &BucketDetails) -> Vec<String> {
         let ttl = self.ttl.iter().filter(|ttl| bucket.view.ttl.as_ref() != Some(ttl));
         let blind_writes = self.blind_writes.iter().filter(|policy| bucket.view.blind_writes != **policy);
-        let protected = (self.protected && !bucket.guard_rails.protected).then(|| "protected=true".to_owned());
+        let protected = (self.protected && !bucket.protected).then(|| "protected=true".to_owned());
         let ttl = ttl.map(|ttl| format!("ttl={ttl}"));
         ttl.chain(blind_writes.map(|policy| format!("blind_writes={policy}"))).chain(protected).collect()
     }

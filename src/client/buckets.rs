@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::Client;
 use super::attempt::{Request, SuccessResponse};
 use super::target::Route;
-use crate::kv::admin::{BucketDetails, BucketList, BucketView, Buckets, Precondition, PurgeOptions};
+use crate::kv::admin::{BucketDetails, BucketList, BucketView, Precondition, PurgeOptions};
 use crate::kv::ensure::CONFIRM_TIMEOUT;
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::request::RequestContext;
@@ -21,7 +21,7 @@ use crate::protocol::types::Bucket;
 
 impl Client {
     /// Lists the configured buckets.
-    pub async fn buckets(&self, timeout: Duration) -> Result<Buckets, Error> {
+    pub async fn buckets(&self, timeout: Duration) -> Result<BucketList, Error> {
         self.send_bucket_request(Request::new(Method::GET, ("/v1/buckets".into(), Vec::new())), timeout).await
     }
 

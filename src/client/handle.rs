@@ -29,8 +29,8 @@ impl Client {
 
     pub(super) async fn request_defaults(&self, bucket: Bucket, timeout: Duration) -> Result<BucketDefaults, Error> {
         let details = self.bucket_details(&bucket, timeout).await?;
-        let max_clock_drift = details.max_clock_drift.and_then(|text| parse::duration(&text).ok());
-        Ok(BucketDefaults { max_clock_drift, ..BucketDefaults::of(&details.view, details.cache.as_ref())? })
+        let max_clock_drift = details.max_clock_drift.as_deref().and_then(|text| parse::duration(text).ok());
+        Ok(BucketDefaults { max_clock_drift, ..BucketDefaults::of(&details)? })
     }
 
     pub(super) async fn replace_settings(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::admin::{BucketRules, BucketSpec, BucketView, CacheView, LARGEST_OBJECT, Precondition, parse_blind_writes};
+use super::admin::{BucketDetails, BucketRules, BucketView, Precondition, parse_blind_writes};
 use super::{Error, ErrorCode, WriteOptions};
 use crate::protocol::causality::BlindWrites;
 use crate::protocol::quorum::Level;
@@ -11,20 +11,6 @@ use crate::protocol::types::parse;
 
 /// Time limit of [`Kv::configure_bucket`](super::Kv::configure_bucket).
 pub(crate) const CONFIGURE_TIMEOUT: Duration = Duration::from_secs(30);
-
-impl BucketRules {
-    /// The rules that apply where neither a node nor a bucket sets any.
-    pub(crate) const BUILT_IN: Self = Self {
-        r: Level::Quorum,
-        w: Level::Quorum,
-        blind_writes: BlindWrites::Sibling,
-        ttl: None,
-        max_value: 1 << 20,
-        max_siblings: 64,
-        max_object: LARGEST_OBJECT,
-        sloppy: false,
-    };
-}
 
 /// A bucket's defaults for requests that do not specify their own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -116,13 +102,13 @@ impl BucketDefaults {
     }
 
     /// Adds a cache's `negative_ttl`, which its `ttl` limits.
-    pub(crate) fn with_negative_ttl(self, cache: Option<&CacheView>, ttl: Option<Duration>) -> Self {
-        let negative_ttl = cache.and_then(|cache| parse::duration(&cache.negative_ttl).ok()).unwrap_or_default();
+    pub(crate) fn with_negative_ttl(self, negative_ttl: Duration, ttl: Option<Duration>) -> Self {
         Self { negative_ttl: negative_ttl.min(ttl.unwrap_or(Duration::MAX)), ..self }
     }
 
     /// Extracts the defaults from the settings that a node has resolved and reported.
-    pub(crate) fn of(view: &BucketView, cache: Option<&CacheView>) -> Result<Self, Error> {
+    pub(crate) fn of(details: &BucketDetails) -> Result<Self, Error> {
+        let view = &details.view;
         let level = |text: &str| {
             text.parse::<Level>().map_err(|error| Error::refused(ErrorCode::Unexpected, error.to_string()))
         };
@@ -140,16 +126,13 @@ impl BucketDefaults {
             max_value: view.max_value,
             ..BucketRules::BUILT_IN
         };
+
+        let cache = details.cache.as_ref();
         let source = cache.filter(|cache| cache.origin.is_some() || cache.backing.is_some());
         let load_timeout = source.and_then(|cache| parse::duration(&cache.origin_timeout).ok()).unwrap_or_default();
-        Ok(Self::new(&rules, view.kind(), load_timeout).with_negative_ttl(cache, ttl))
+        let negative_ttl = cache.and_then(|cache| parse::duration(&cache.negative_ttl).ok()).unwrap_or_default();
+        Ok(Self::new(&rules, view.kind(), load_timeout).with_negative_ttl(negative_ttl, ttl))
     }
-}
-
-/// Parses the JSON form of a bucket's settings.
-pub(crate) fn parse_spec(settings: serde_json::Value) -> Result<BucketSpec, Error> {
-    serde_path_to_error::deserialize(settings)
-        .map_err(|error| Error::bad_parameter(format!("invalid bucket settings: {error}")))
 }
 
 /// Lets an application that declares its settings at startup start in a minority, if its node has those settings.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 use tracing::warn;
 
-use super::admin::{BucketDetails, Precondition};
+use super::admin::{BucketDetails, Precondition, Setting, SettingForm};
 use super::defaults::CONFIGURE_TIMEOUT;
 use super::{Error, ErrorCode};
 use crate::platform::env::Env;
@@ -52,12 +52,10 @@ pub(crate) fn merge(mut own: Settings, named: &Value) -> Result<Settings, Error>
                 let regions = own.get(name).and_then(Value::as_object).cloned().unwrap_or_default();
                 own.insert(name.clone(), merge(regions, value)?.into())
             }
-            // A node keeps these if they are omitted.
-            ("changes" | "only_listed_regions" | "protected", Value::Null) if own.contains_key(name) => {
-                own.insert(name.clone(), false.into())
-            }
-            ("max_rate" | "max_bytes", Value::Null) if own.contains_key(name) => own.insert(name.clone(), 0.into()),
-            (_, Value::Null) => own.remove(name),
+            (_, Value::Null) => match Setting::named(name).and_then(Setting::off) {
+                Some(off) if own.contains_key(name) => own.insert(name.clone(), off),
+                _ => own.remove(name),
+            },
             _ => own.insert(name.clone(), value.clone()),
         };
     }
@@ -73,12 +71,13 @@ fn is_same(name: &str, reported: Option<&Value>, wanted: Option<&Value>) -> bool
     };
     let size = |value: Option<&Value>| json::size(value?).ok()?;
     let time = |value| parse::duration_or_seconds(&text(value)).ok();
-    match name {
+
+    match Setting::named(name) {
         _ if text(reported) == text(wanted) => true,
-        // A node does not store this.
-        "ignore_unreachable" => true,
-        "max_rate" | "max_bytes" => size(wanted).is_some_and(|wanted| wanted == size(reported).unwrap_or(0)),
-        "max_value" | "max_object" => size(wanted).is_some() && size(reported) == size(wanted),
+        Some(setting) if !setting.is_stored() => true,
+        // A node omits a limit that is off.
+        Some(setting) if setting.off() == Some(0.into()) => size(wanted) == Some(size(reported).unwrap_or(0)),
+        Some(setting) if setting.form == SettingForm::Size => size(wanted).is_some() && size(reported) == size(wanted),
         _ => time(wanted).is_some() && time(reported) == time(wanted),
     }
 }

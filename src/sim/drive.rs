@@ -34,7 +34,7 @@ use super::time::{CannotSimulate, SimClock, SimTime, run as simulate};
 use super::workload::{self, Plan, Runner};
 use crate::platform::env::{Entropy, Tasks};
 use crate::platform::storage::Durability;
-use crate::protocol::ring::buckets::{self, BucketLayoutSpec};
+use crate::protocol::ring::buckets;
 use crate::protocol::ring::{BucketSettings, Mode};
 use crate::protocol::types::{Bucket, Digest, whole_micros};
 
@@ -420,7 +420,7 @@ async fn create_lww_bucket(cluster: &Cluster, bucket: &Bucket) {
     let Some(node) = cluster.node(0) else { return };
     let next = node.layouts().newest().and_then(|newest| {
         let BucketSettings { n, role, .. } = newest.spec().default_bucket.clone();
-        let wanted = BucketLayoutSpec { n, n_in_region: Vec::new(), mode: Mode::Lww, role };
+        let wanted = BucketSettings { n, n_in_region: Vec::new(), mode: Mode::Lww, role, ..*newest.settings(bucket) };
         buckets::set(&newest, bucket, &wanted).ok()?
     });
     let Some(next) = next else { return };

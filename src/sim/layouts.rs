@@ -25,10 +25,10 @@ use crate::node::Node;
 use crate::platform::env::Entropy;
 use crate::platform::storage::{Durability, Keyspace};
 use crate::protocol::quorum::Level;
-use crate::protocol::ring::buckets::{self, BucketLayoutSpec};
 use crate::protocol::ring::change;
 use crate::protocol::ring::hold::hold_positions;
 use crate::protocol::ring::risk::data_loss_risks;
+use crate::protocol::ring::{BucketSettings, buckets};
 use crate::protocol::ring::{Layout, Member, planner};
 use crate::protocol::types::{Bucket, PartitionId, StoreId, whole_micros};
 
@@ -572,7 +572,7 @@ impl Churn {
         let n = 2 + u8::try_from(self.entropy.below(4)).unwrap_or(0);
         let decided = self.propose(None, |snapshot| {
             let now = snapshot.newest().settings(&bucket);
-            let wanted = BucketLayoutSpec { n, n_in_region: Vec::new(), mode: now.mode, role: now.role };
+            let wanted = BucketSettings { n, n_in_region: Vec::new(), ..*now };
             buckets::set(snapshot.newest(), &bucket, &wanted).ok().flatten()
         });
         let decided = decided.await;

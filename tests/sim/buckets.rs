@@ -9,9 +9,7 @@ use bytes::Bytes;
 use quorate::dynamo::cluster::ProposalOutcome;
 use quorate::dynamo::repair::Scope;
 use quorate::dynamo::replica::name_of;
-use quorate::kv::admin::{
-    BucketSpec, BucketView, Precondition, WorkerCommand,
-};
+use quorate::kv::admin::{BucketSpec, BucketView, Precondition, WorkerCommand};
 use quorate::kv::{Error, ErrorCode, Outcome, ReadAnswer, ReadOptions, WriteOptions};
 use quorate::protocol::quorum::Level;
 use quorate::protocol::ring::change;
@@ -53,7 +51,7 @@ async fn set(cluster: &Cluster, machine: usize, document: Value) -> Result<Bucke
     let before = node.bucket(&bucket())?;
     let guard = Precondition { absent: before.etag.is_none(), matches: before.etag };
     let spec: BucketSpec = serde_json::from_value(document).unwrap();
-    node.set_bucket(bucket(), spec, guard, 30 * SECOND).await.map(|(view, _)| view)
+    node.set_bucket(bucket(), spec, guard, 30 * SECOND).await.map(|(details, _)| details.view)
 }
 
 fn views(cluster: &Cluster) -> Vec<BucketView> {

@@ -290,8 +290,8 @@ fn bucket_ttl_applies_unless_request_overrides_it() {
         let cluster = Cluster::bootstrapped(time, Setup::new(1, 3)).await;
         let spec = serde_json::from_str(r#"{"ttl": "30s"}"#).unwrap();
         let node = cluster.node(0).unwrap();
-        let (view, _) = node.set_bucket(id("k").bucket, spec, Precondition::default(), 30 * SECOND).await.unwrap();
-        assert_eq!(view.ttl.as_deref(), Some("30s"));
+        let (details, _) = node.set_bucket(id("k").bucket, spec, Precondition::default(), 30 * SECOND).await.unwrap();
+        assert_eq!(details.view.ttl.as_deref(), Some("30s"));
         time.sleep(5 * SECOND).await;
         for (key, ttl) in [("own", Lifetime::For(MINUTE)), ("bucket", Lifetime::Unsaid), ("never", Lifetime::Forever)] {
             put(&cluster, 1, key, "v", ttl).await.unwrap();

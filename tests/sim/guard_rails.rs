@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::kv::admin::{Precondition};
+use quorate::kv::admin::Precondition;
 use quorate::kv::{Error, ErrorReason, Kv as _, Outcome, ReadOptions, WriteOptions};
 use quorate::protocol::quorum::Level;
 use quorate::protocol::types::{Bucket, Key, ObjectId};
@@ -174,7 +174,7 @@ fn node_that_missed_the_protection_still_refuses_to_purge() {
             // A request that omits the setting keeps it.
             first.configure_bucket(bucket(), json!({"ttl": "1d"})).await.unwrap();
             cluster.net().heal();
-            assert!(!stale.guard_rails(&bucket()).protected, "only a majority can tell this node");
+            assert!(!stale.bucket_details(&bucket()).unwrap().protected, "only a majority can tell this node");
             let purged = stale.purge_bucket(bucket(), 30 * SECOND).await.unwrap_err();
             let deleted = stale.delete_bucket(bucket(), Precondition::default(), 30 * SECOND).await.unwrap_err();
             for error in [purged, deleted] {

@@ -20,8 +20,8 @@ use quorate::platform::env::{Entropy, bugs};
 use quorate::platform::transport::CallError;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::protocol::quorum::Level;
-use quorate::protocol::ring::buckets::{self, BucketLayoutSpec};
-use quorate::protocol::ring::{BucketSettings, Chain, Layout, Mode, Role, change, planner};
+use quorate::protocol::ring::buckets;
+use quorate::protocol::ring::{BucketSettings, Chain, Layout, change, planner};
 use quorate::protocol::types::{Key, ObjectId, StoreId};
 use quorate::sim::check::{Violation, lost, mono, overlap, session};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
@@ -228,8 +228,7 @@ fn leaves(world: &World, chain: &Chain, machines: &[usize]) -> Layout {
 }
 
 fn with_n(world: &World, layout: &Layout, n: u8) -> Layout {
-    let BucketSettings { mode, role, .. } = layout.settings(&world.runner.bucket).clone();
-    let wanted = BucketLayoutSpec { n, n_in_region: Vec::new(), mode, role };
+    let wanted = BucketSettings { n, n_in_region: Vec::new(), ..*layout.settings(&world.runner.bucket) };
     buckets::set(layout, &world.runner.bucket, &wanted).unwrap().unwrap()
 }
 
@@ -353,8 +352,7 @@ fn nodes_that_restart_after_their_sync_ack_keep_serving_reads() {
 
             // Node 2 syncs but withholds its `sync_ack`, so the old layout stays live.
             cluster.crash(1, CrashKind::Killed);
-            let fewer =
-                BucketLayoutSpec { n: 2, n_in_region: Vec::new(), mode: Mode::default(), role: Role::default() };
+            let fewer = BucketSettings { n: 2, ..BucketSettings::default() };
             let other = quorate::Bucket::new("other").unwrap();
             world.change(|chain| buckets::set(chain.newest(), &other, &fewer).unwrap().unwrap()).await;
             let version = world.newest(0).version();

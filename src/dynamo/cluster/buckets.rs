@@ -25,7 +25,7 @@ use tracing::{debug, warn};
 use super::{GossipSnapshot, LayoutManager, LayoutSnapshot};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::{Replica, ReplicaError};
-use crate::kv::admin::{BucketSpec, BucketValues, CacheSettings, GossipedSettings, GuardRails, SettingsTable};
+use crate::kv::admin::{BucketPolicy, BucketRules, BucketSpec, GossipedSettings, SettingsTable};
 use crate::platform::env::{Bug, Env};
 use crate::platform::storage::{StorageError, meta_keys};
 use crate::platform::transport::messages::buckets::{BucketEntry, BucketTable};
@@ -63,16 +63,8 @@ struct Inner {
     flushing: tokio::sync::Mutex<()>,
 }
 
-/// The new gossiped settings of a bucket.
-pub(crate) struct SettingsChange<'a> {
-    pub(crate) values: &'a BucketValues,
-    pub(crate) cache: Option<&'a CacheSettings>,
-    /// The request, for the guard rails that it names. The others stay as they are.
-    pub(crate) guard_rails: Option<&'a BucketSpec>,
-}
-
 /// An update that a majority has flushed.
-pub(crate) struct StoredSettings {
+pub(crate) struct FlushedUpdate {
     pub(crate) stamp: Stamp,
     /// The members that may lack it.
     pub(crate) missing: BTreeSet<StoreId>,
@@ -177,11 +169,16 @@ impl BucketSettingsManager {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Returns the request defaults of the bucket with this id.
+    /// Returns the rules of the bucket with this id. Each request calls this.
     #[must_use]
-    pub(crate) fn values(&self, bucket: &Bucket, id: u64) -> BucketValues {
-        let current = self.inner.current.load();
-        if current.table.is_empty() { BucketValues::default() } else { current.table.values(bucket, id) }
+    pub(crate) fn rules(&self, bucket: &Bucket, id: u64, defaults: BucketRules) -> BucketRules {
+        self.inner.current.load().table.policy(bucket, id).map_or(defaults, |policy| policy.over(defaults))
+    }
+
+    /// Returns the policy of the bucket with this id, which is empty if this node has none.
+    #[must_use]
+    pub(crate) fn policy(&self, bucket: &Bucket, id: u64) -> Arc<BucketPolicy> {
+        self.inner.current.load().table.policy(bucket, id).cloned().unwrap_or_default()
     }
 
     /// Returns the stored settings of the bucket with this id, if any.
@@ -192,10 +189,6 @@ impl BucketSettingsManager {
 
     pub(crate) fn has_settings(&self, bucket: &Bucket, id: u64) -> bool {
         self.inner.current.load().table.get(bucket).is_some_and(|settings| settings.id() == id)
-    }
-
-    pub(crate) fn guard_rails(&self, bucket: &Bucket, id: u64) -> GuardRails {
-        self.settings(bucket, id).map(|settings| settings.guard_rails()).unwrap_or_default()
     }
 
     /// Returns the table hash that this node advertises in gossip.
@@ -401,10 +394,11 @@ impl BucketSettingsManager {
         &self,
         bucket: &Bucket,
         id: u64,
-        SettingsChange { values, cache, guard_rails }: SettingsChange<'_>,
+        policy: &BucketPolicy,
+        request: &BucketSpec,
         precondition: impl Fn(Option<&GossipedSettings>) -> bool + Send,
         timeout: Duration,
-    ) -> Result<StoredSettings, SettingsUpdateError> {
+    ) -> Result<FlushedUpdate, SettingsUpdateError> {
         let inner = &self.inner;
         let deadline = inner.env.clock.now() + timeout;
         let author = inner.replica.identity().node();
@@ -417,10 +411,7 @@ impl BucketSettingsManager {
 
         let before = before.map_or(Stamp::default(), |settings| settings.stamp());
         let stamp = Stamp::at(inner.peers.clock().now().estimate()).max(before.next());
-        let entry = (
-            bucket.clone(),
-            GossipedSettings::new(id, stamp, author, values).with_cache(cache).with_guard_rails(guard_rails),
-        );
+        let entry = (bucket.clone(), GossipedSettings::new(id, stamp, author, policy, request));
         self.merge_entries_locked(vec![entry.clone()], &lock).await?;
         drop(lock);
 
@@ -432,7 +423,7 @@ impl BucketSettingsManager {
             Err(SettingsUpdateError::TooFew { answered, needed, members }) => {
                 Err(SettingsUpdateError::Unknown { answered, needed, members })
             }
-            sent => sent.map(|missing| StoredSettings { stamp, missing }),
+            sent => sent.map(|missing| FlushedUpdate { stamp, missing }),
         }
     }
 
@@ -543,8 +534,9 @@ mod tests {
     #[test]
     fn table_is_sent_only_if_hashes_differ_and_round_trips() {
         let mut table = SettingsTable::default();
-        let values = BucketValues { max_siblings: Some(2), ..BucketValues::default() };
-        let settings = |stamp| GossipedSettings::new(3, Stamp(stamp), NodeId::from_bits(1), &values);
+        let values = BucketPolicy { max_siblings: Some(2), ..BucketPolicy::default() };
+        let settings =
+            |stamp| GossipedSettings::new(3, Stamp(stamp), NodeId::from_bits(1), &values, &BucketSpec::default());
         let a = Bucket::new("a").unwrap();
         let b = Bucket::new("b").unwrap();
         assert!(table.merge(&a, &settings(1)) && table.merge(&b, &settings(2)));

@@ -42,7 +42,7 @@ mod transfer_activity;
 
 pub(crate) use auto_layout::AutoLayout;
 pub(crate) use bootstrap::{BootstrapOptions, ClusterEvidence, ClusterService, InitError, InitOutcome, Precautions};
-pub(crate) use buckets::{BucketSettingsManager, SettingsChange, SettingsUpdateError};
+pub(crate) use buckets::{BucketSettingsManager, SettingsUpdateError};
 pub use checkpoints::resume_key;
 pub(crate) use consensus::EarlierTwin;
 pub use consensus::{ProposalOutcome, ProposeError};

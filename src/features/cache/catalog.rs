@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use super::messages::{CacheKey, CacheRecord};
 use super::moves::Moves;
-use super::settings::DEFAULT_TTL;
 use crate::dynamo::cluster::{BucketSettingsManager, LayoutSnapshot};
 use crate::kv::Counted;
-use crate::kv::admin::CacheSettings;
+use crate::kv::admin::{BucketPolicy, DEFAULT_CACHE_TTL};
 use crate::kv::millis;
 use crate::platform::env::Entropy;
 use crate::protocol::quorum::Level;
@@ -32,7 +31,7 @@ pub(crate) enum Source {
 /// An immutable view of one cache bucket.
 pub(crate) struct CacheBucket {
     pub(crate) source: Source,
-    pub(crate) settings: CacheSettings,
+    pub(crate) settings: Arc<BucketPolicy>,
     pub(crate) name: Bucket,
     /// Prefix of the bucket's keys in memory. A purge or a new source changes it, which hides all earlier entries.
     pub(super) namespace: u64,
@@ -53,27 +52,24 @@ pub(crate) struct CacheBucket {
 impl CacheBucket {
     fn new(name: &Bucket, snapshot: &Arc<LayoutSnapshot>, manager: &BucketSettingsManager, now: Mono) -> Self {
         let placement = snapshot.newest().settings(name).clone();
-        let gossiped = manager.settings(name, placement.gossip_id());
-        let settings = gossiped.as_ref().and_then(|gossiped| gossiped.cache());
-        let source = match &settings {
-            Some(CacheSettings { backing: Some(name), .. }) => {
-                Bucket::new(name).map_or(Source::Unknown, Source::Backing)
-            }
-            Some(CacheSettings { origin: Some(template), .. }) => Source::Origin(template.clone()),
-            Some(_) => Source::Callers,
-            None => Source::Unknown,
+        let settings = manager.policy(name, placement.gossip_id());
+        let source = match (&settings.backing, &settings.origin) {
+            (Some(name), _) => Bucket::new(name).map_or(Source::Unknown, Source::Backing),
+            (None, Some(template)) => Source::Origin(template.clone()),
+            (None, None) if settings.is_of_cache() => Source::Callers,
+            (None, None) => Source::Unknown,
         };
-        let values = gossiped.map(|gossiped| gossiped.values()).unwrap_or_default();
+
         let moves = Moves::unknown(snapshot.newest());
         Self {
-            reads_one: source != Source::Callers || values.r.is_none_or(Level::is_one),
+            reads_one: source != Source::Callers || settings.r.is_none_or(Level::is_one),
             backing_moves: moves.clone(),
             moves,
             first_seen: now,
             name: name.clone(),
             namespace: namespace(name, &source, snapshot.newest()),
-            ttl: values.ttl.unwrap_or(DEFAULT_TTL),
-            settings: settings.unwrap_or_default(),
+            ttl: settings.ttl.unwrap_or(DEFAULT_CACHE_TTL),
+            settings,
             source,
             placement,
             snapshot: Arc::clone(snapshot),
@@ -117,7 +113,7 @@ impl CacheBucket {
     }
 
     pub(crate) fn load_timeout(&self) -> Duration {
-        Duration::from_millis(self.settings.origin_timeout_ms)
+        self.settings.origin_timeout
     }
 
     /// Iterates over the nodes in `region` that may keep a copy, first owner first.
@@ -154,10 +150,14 @@ impl CacheBucket {
 
     /// Gives `record` this time to live and the bucket's stale windows. An absence is never served stale.
     pub(super) fn with_lifetimes(&self, record: CacheRecord, ttl: Duration) -> CacheRecord {
-        let CacheSettings { stale_while_revalidate_ms, stale_if_error_ms, negative_ttl_ms, .. } = self.settings;
         match record.value {
-            Some(_) => CacheRecord { ttl_ms: millis(ttl), stale_while_revalidate_ms, stale_if_error_ms, ..record },
-            None => CacheRecord { ttl_ms: negative_ttl_ms.min(millis(ttl)), ..record },
+            Some(_) => CacheRecord {
+                ttl_ms: millis(ttl),
+                stale_while_revalidate_ms: millis(self.settings.stale_while_revalidate),
+                stale_if_error_ms: millis(self.settings.stale_if_error),
+                ..record
+            },
+            None => CacheRecord { ttl_ms: millis(self.settings.negative_ttl.min(ttl)), ..record },
         }
     }
 

@@ -11,10 +11,10 @@ use super::handoff::{self, Departing, Handoff};
 use super::messages::{CacheRecord, LookupOutcome, UpdateLease};
 use super::origin::{LoadError, OriginRequest};
 use super::revalidate::REVALIDATION_WAIT;
-use super::settings::ttl_required;
 use super::state::{Cache, PEER_TIMEOUT};
 use super::table::{Finished, Found, Load, Step};
 use crate::kv::Error;
+use crate::kv::admin::cache_ttl_required;
 use crate::kv::cache::{LEASE_TIME, Lease, LeaseUpdate};
 use crate::platform::env::bugs;
 use crate::platform::request::{self, CallerTrace, OpenSpan, RequestContext};
@@ -220,7 +220,7 @@ impl Cache {
         let renew = update == LeaseUpdate::Renew;
         let loaded = match update {
             LeaseUpdate::Fill(value, ttl) => {
-                Some((Some(value), ttl.within(Some(bucket.ttl)).ok_or_else(ttl_required)?))
+                Some((Some(value), ttl.within(Some(bucket.ttl)).ok_or_else(cache_ttl_required)?))
             }
             LeaseUpdate::Absent => Some((None, bucket.ttl)),
             LeaseUpdate::Renew | LeaseUpdate::Release => None,

@@ -10,7 +10,7 @@ use super::Usage;
 use super::messages::{QuotaShare, Status};
 use crate::datatypes::redis::Fullness;
 use crate::dynamo::peers::Caller;
-use crate::kv::admin::GuardRails;
+use crate::kv::admin::BucketPolicy;
 use crate::kv::usage::{BucketLimits, Limited, Quota};
 use crate::platform::env::join::join_all;
 use crate::protocol::pacing::DEMAND_LIFETIME;
@@ -33,9 +33,9 @@ struct Heard {
 #[derive(Default)]
 pub(super) struct State {
     heard: BTreeMap<StoreId, Heard>,
-    /// The layout version and the hash of the gossiped settings from which `guard_rails` was read.
+    /// The layout version and the hash of the gossiped settings from which `policies` was read.
     version: (u64, [u8; 16]),
-    guard_rails: BTreeMap<Bucket, GuardRails>,
+    policies: BTreeMap<Bucket, Arc<BucketPolicy>>,
     /// This node's share of the bytes of each bucket with a `max_bytes`.
     own_bytes: BTreeMap<String, QuotaShare>,
     last_measurement_took: Duration,
@@ -91,8 +91,8 @@ impl Usage {
             return false;
         }
         let configured = layout.spec().buckets.iter().filter(|(_, settings)| settings.is_configured());
-        let read = |bucket: &Bucket, id| (bucket.clone(), self.settings.guard_rails(bucket, id));
-        state.guard_rails = configured.map(|(bucket, settings)| read(bucket, settings.gossip_id())).collect();
+        let read = |bucket: &Bucket, id| (bucket.clone(), self.settings.policy(bucket, id));
+        state.policies = configured.map(|(bucket, settings)| read(bucket, settings.gossip_id())).collect();
         true
     }
 
@@ -117,22 +117,18 @@ impl Usage {
     }
 
     fn limits(&self, state: &State) -> BTreeMap<Bucket, BucketLimits> {
-        let limits = |bucket: &Bucket, guard_rails: &GuardRails| {
+        let limits = |bucket: &Bucket, policy: &BucketPolicy| {
             let backing = self.cache.bucket(bucket).and_then(|cache| cache.backing().cloned());
             let backing_rate =
-                backing.as_ref().and_then(|store| Some((store.clone(), state.guard_rails.get(store)?.max_rate?)));
+                backing.as_ref().and_then(|store| Some((store.clone(), state.policies.get(store)?.max_rate?)));
             let stored = backing.unwrap_or_else(|| bucket.clone());
             let quota = |bucket| {
                 let fullness = *state.full.get(&bucket)?;
-                Some(Quota { max_bytes: state.guard_rails.get(&bucket)?.max_bytes?, fullness, bucket })
+                Some(Quota { max_bytes: state.policies.get(&bucket)?.max_bytes?, fullness, bucket })
             };
-            BucketLimits { max_rate: guard_rails.max_rate, backing_rate, reached: quota(stored) }
+            BucketLimits { max_rate: policy.max_rate, backing_rate, reached: quota(stored) }
         };
-        state
-            .guard_rails
-            .iter()
-            .map(|(bucket, guard_rails)| (bucket.clone(), limits(bucket, guard_rails)))
-            .collect_map()
+        state.policies.iter().map(|(bucket, policy)| (bucket.clone(), limits(bucket, policy))).collect_map()
     }
 
     /// Sends a status without waiting, so that a slow node delays no other.
@@ -148,7 +144,7 @@ impl Usage {
 
 impl State {
     fn quotas(&self) -> impl Iterator<Item = (&Bucket, u64)> {
-        self.guard_rails.iter().filter_map(|(bucket, guard_rails)| Some((bucket, guard_rails.max_bytes?)))
+        self.policies.iter().filter_map(|(bucket, policy)| Some((bucket, policy.max_bytes?)))
     }
 
     fn others_demand(&self, limited: Limited, name: &str, now: Mono) -> Vec<f64> {

@@ -6,12 +6,10 @@ pub(crate) mod archives;
 pub(crate) mod backups;
 mod bucket_settings;
 mod buckets;
-mod cache_settings;
 mod clock;
 mod degraded;
 mod drain;
 mod faults;
-mod guard_rails;
 mod hints;
 mod init;
 pub mod layouts;
@@ -30,22 +28,18 @@ mod tombstones;
 mod workers;
 
 pub use crate::kv::usage::BucketStatistics;
+pub use bucket_settings::{BucketDetails, BucketSpec, BucketView, CacheView, LARGEST_OBJECT};
 pub(crate) use bucket_settings::{
-    BLIND_WRITES, BucketValues, GossipedSettings, SettingsTable, blind_writes_name, parse_blind_writes,
+    BucketPolicy, BucketRules, DEFAULT_CACHE_TTL, GossipedSettings, LARGEST_MERGED_OBJECT, LevelValue, Setting,
+    SettingForm, SettingsTable, cache_ttl_required, parse_blind_writes, parse_spec,
 };
-pub use buckets::{
-    BucketDetails, BucketList, BucketSpec, BucketView, Buckets, LARGEST_OBJECT, Precondition, PurgeOptions,
-};
-pub(crate) use buckets::{BucketRules, LARGEST_MERGED_OBJECT, LevelValue};
-pub use cache_settings::CacheView;
-pub(crate) use cache_settings::{CacheSettings, DEFAULT_CACHE_TTL};
+pub use buckets::{BucketList, Precondition, PurgeOptions};
 pub use clock::{ClockConfirmation, ConfirmedClock};
 pub(crate) use degraded::DegradedMember;
 #[cfg(feature = "http")]
 pub(crate) use degraded::WithDegraded;
-pub use drain::{DrainView};
+pub use drain::DrainView;
 pub use faults::{DiskFault, DiskFaultView, FaultKind, FaultRequest, FaultView, FaultsView};
-pub use guard_rails::GuardRails;
 pub use hints::{HintTarget, HintsLeft, HintsView, HintsWaited};
 pub use init::InitView;
 pub(crate) use nodes::{LatencyBucket, NodeEntry, NodeReport, NodesView, RequestCounts};
@@ -58,13 +52,11 @@ pub(crate) use replicas::{CopyState, ReplicaCopy, ReplicasView, SiblingPreview};
 pub(crate) use routing::{DEGRADED_HEADER, MEMBER_HEADER, STALLING_HEADER};
 pub(crate) use routing::{MemberIdentity, RoutingMember, RoutingTable};
 pub(crate) use snapshots::SNAPSHOT_ID;
-pub use snapshots::{
-    SnapshotBegun, SnapshotMember, SnapshotRequest, SnapshotView, SnapshotsView, UnreachableMember,
-};
+pub use snapshots::{SnapshotBegun, SnapshotMember, SnapshotRequest, SnapshotView, SnapshotsView, UnreachableMember};
 pub use staleness::{BucketSamples, ReadSamples, StalenessCounts, StalenessView};
 pub use status::{
-    Addresses, ChangeView, HealthWarning, MemberView, Members, OlderRing, OwnerView, Owners, PartitionView,
-    RingView, Status,
+    Addresses, ChangeView, HealthWarning, MemberView, Members, OlderRing, OwnerView, Owners, PartitionView, RingView,
+    Status,
 };
 pub use tombstones::{GcBlocker, TombstonesView};
 pub(crate) use workers::unknown_worker;

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::kv::admin::{BucketRules, BucketValues, BucketView, DEFAULT_CACHE_TTL};
-use crate::kv::defaults::parse_spec;
+use crate::kv::admin::{BucketDetails, BucketPolicy, BucketRules, DEFAULT_CACHE_TTL, parse_spec};
 use crate::kv::ensure::Settings;
 use crate::kv::{BucketDefaults, Error};
 use crate::protocol::causality::{DriftRule, MergeRules};
@@ -19,7 +18,7 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The settings of the configured buckets.
 #[derive(Debug, Default)]
 pub(super) struct MockBuckets {
-    settings: BTreeMap<Bucket, (BucketSettings, BucketValues)>,
+    settings: BTreeMap<Bucket, (BucketSettings, BucketPolicy)>,
     /// The backing bucket of each cache that has one.
     backing: BTreeMap<Bucket, Bucket>,
     /// The settings as they were given.
@@ -40,10 +39,11 @@ impl MockBuckets {
         let (current, _) = self.settings(&bucket);
         let wanted = spec.layout_settings(&current, &BucketSettings::default())?;
         let replicas = wanted.n_in_region.iter().map(|(_, n)| *n).fold(wanted.n, u8::max);
-        let values = spec.values(&BucketRules::BUILT_IN, replicas.into())?;
-        let kind = spec.kind(&current)?;
+        let policy = spec.policy(BucketPolicy::default(), BucketRules::BUILT_IN, replicas.into())?;
+        spec.check_role(&wanted)?;
+
         let current_mode = current.kind().special_mode();
-        if current_mode != kind.special_mode() && (current_mode.is_some() || has_data) {
+        if current_mode != wanted.kind().special_mode() && (current_mode.is_some() || has_data) {
             let detail = format!("the mode of {bucket} is fixed; only an empty bucket can get this one");
             return Err(Error::bad_parameter(detail));
         }
@@ -51,19 +51,19 @@ impl MockBuckets {
             let detail = format!("mode is fixed when a bucket is created, and {bucket} has settings");
             return Err(Error::bad_parameter(detail));
         }
-        let delimiter = spec.delimiter(&current)?;
+        let delimiter = spec.delimiter(&current, wanted.role)?;
         let keeps_delimiter = delimiter == current.delimiter();
         if !keeps_delimiter && (has_data || self.settings.contains_key(&bucket)) {
             let detail = format!("group_by is fixed when a bucket is created, and {bucket} has keys or settings");
             return Err(Error::bad_parameter(detail));
         }
+
         let generation = if keeps_delimiter { current.generation } else { current.next_generation(delimiter) };
-        let mut settings = BucketSettings { role: wanted.role, mode: wanted.mode, generation, ..current };
-        settings.set_kind_code(kind);
+        let settings = BucketSettings { id: wanted.id, role: wanted.role, mode: wanted.mode, generation, ..current };
         if self.indexes_of(&bucket).next().is_some() {
             settings.kind().check_indexable()?;
         }
-        settings.set_changes(spec.changes.unwrap_or(settings.feed().is_some()));
+
         let backing = if settings.kind().is_cache() { spec.backing.as_deref() } else { None };
         let backing = backing.map(Bucket::new).transpose();
         match backing.map_err(|error| Error::bad_parameter(format!("backing: {error}")))? {
@@ -71,7 +71,7 @@ impl MockBuckets {
             None => self.backing.remove(&bucket),
         };
         self.documents.insert(bucket.clone(), document);
-        self.settings.insert(bucket, (settings, values));
+        self.settings.insert(bucket, (settings, policy));
         Ok(())
     }
 
@@ -97,8 +97,8 @@ impl MockBuckets {
     }
 
     pub(super) fn defaults(&self, bucket: &Bucket, reject_blind: bool) -> Result<BucketDefaults, Error> {
-        let (settings, values) = self.settings(bucket);
-        let defaults = BucketDefaults::of(&BucketView::new(bucket, &settings, &values, &BucketRules::BUILT_IN), None)?;
+        let (settings, policy) = self.settings(bucket);
+        let defaults = BucketDefaults::of(&BucketDetails::new(bucket, &settings, &policy, BucketRules::BUILT_IN))?;
         let load_timeout = if self.backing.contains_key(bucket) { LOAD_TIMEOUT } else { Duration::ZERO };
         let r = if settings.kind().is_cache() { Level::One } else { defaults.r };
         let defaults = BucketDefaults { r, load_timeout, ..defaults };
@@ -130,11 +130,11 @@ impl MockBuckets {
     }
 
     pub(super) fn ttl(&self, bucket: &Bucket) -> Option<Duration> {
-        let (settings, values) = self.settings(bucket);
-        values.ttl.or(settings.kind().is_cache().then_some(DEFAULT_CACHE_TTL))
+        let (settings, policy) = self.settings(bucket);
+        policy.ttl.or(settings.kind().is_cache().then_some(DEFAULT_CACHE_TTL))
     }
 
-    fn settings(&self, bucket: &Bucket) -> (BucketSettings, BucketValues) {
+    fn settings(&self, bucket: &Bucket) -> (BucketSettings, BucketPolicy) {
         self.settings.get(bucket).cloned().unwrap_or_default()
     }
 }

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use super::{confirmation, guard_rails, purge, stranded};
+use super::{confirmation, purge, stranded};
 use crate::features::cache::Source;
 use crate::kv::admin::{
-    BucketDetails, BucketList, BucketSpec, BucketValues, BucketView, Buckets, CacheView, GuardRails, Placement,
-    Precondition, PurgeOptions,
+    BucketDetails, BucketList, BucketRules, BucketSpec, BucketView, Placement, Precondition, PurgeOptions, parse_spec,
 };
-use crate::kv::defaults::{CONFIGURE_TIMEOUT, accept_repeat, parse_spec, replace_any};
+use crate::kv::defaults::{CONFIGURE_TIMEOUT, accept_repeat, replace_any};
 use crate::kv::ensure::{CONFIRM_TIMEOUT, ensure};
 use crate::kv::wire::PageDocument;
 use crate::kv::{BucketDefaults, Confirmation, Error, ListCursor};
@@ -18,14 +17,9 @@ use crate::protocol::types::Bucket;
 
 #[doc(hidden)]
 impl Node {
-    /// Returns a bucket's overrides of the cluster defaults. Does not block.
-    pub fn bucket_values(&self, bucket: &Bucket) -> BucketValues {
-        self.services().catalog.bucket_values(bucket)
-    }
-
-    /// Returns the bucket's limits and protection. Does not block.
-    pub fn guard_rails(&self, bucket: &Bucket) -> GuardRails {
-        guard_rails::of(&self.services().state, bucket)
+    /// Returns the rules of the bucket's requests, given a listener's `defaults`. Does not block.
+    pub(crate) fn bucket_rules(&self, bucket: &Bucket, defaults: BucketRules) -> BucketRules {
+        self.services().catalog.rules_over(bucket, defaults)
     }
 
     /// Returns the bucket's `group_by`. Does not block.
@@ -38,16 +32,6 @@ impl Node {
         self.services().catalog.is_linearizable(bucket)
     }
 
-    /// Returns whether the bucket has `changes=true`. Does not block.
-    pub fn has_change_feed(&self, bucket: &Bucket) -> bool {
-        self.services().state.newest_layout().is_ok_and(|layout| layout.settings(bucket).feed().is_some())
-    }
-
-    /// Returns the cluster's `max_clock_drift` if the bucket is linearizable. Does not block.
-    pub fn lock_clock_drift(&self, bucket: &Bucket) -> Option<Duration> {
-        self.services().catalog.is_linearizable(bucket).then(|| self.config().cluster.max_clock_drift)
-    }
-
     /// Returns the replicas that a bucket has. Does not block.
     pub fn placement(&self, bucket: &Bucket) -> Option<Placement> {
         Some(Placement::new(
@@ -57,10 +41,9 @@ impl Node {
         ))
     }
 
-    /// Returns the settings specific to a cache bucket, or `None` for a store bucket. Does not block.
-    pub fn cache_view(&self, bucket: &Bucket) -> Option<CacheView> {
-        let cache = self.services().state.cache.bucket(bucket)?;
-        (cache.source != Source::Unknown).then(|| CacheView::from(&cache.settings))
+    /// Returns whether the bucket is a cache whose settings have arrived. Does not block.
+    pub fn is_ready_cache(&self, bucket: &Bucket) -> bool {
+        self.services().state.cache.bucket(bucket).is_some_and(|cache| cache.source != Source::Unknown)
     }
 
     /// Returns the store bucket that a cache bucket reads and writes, if any. Does not block.
@@ -80,25 +63,13 @@ impl Node {
         self.services().catalog.bucket_view(bucket)
     }
 
-    /// Adds the settings that `view` lacks.
-    pub(crate) fn bucket_details(&self, view: BucketView) -> BucketDetails {
-        let bucket = Bucket::new(&view.bucket).ok();
-        let bucket = bucket.as_ref();
-        let drift = bucket.and_then(|bucket| self.lock_clock_drift(bucket));
-        BucketDetails {
-            cache: bucket.and_then(|bucket| self.cache_view(bucket)),
-            max_clock_drift: drift.map(|drift| format!("{}ms", drift.as_micros().div_ceil(1_000))),
-            changes: bucket.is_some_and(|bucket| self.has_change_feed(bucket)),
-            only_listed_regions: view.n == 0 && !view.regions.is_empty(),
-            group_by: bucket.and_then(|bucket| self.group_by(bucket)).map(String::from),
-            placement: bucket.and_then(|bucket| self.placement(bucket)),
-            guard_rails: bucket.map(|bucket| self.guard_rails(bucket)).unwrap_or_default(),
-            view,
-        }
+    /// Like [`Self::bucket`], with the settings that a list of buckets omits.
+    pub fn bucket_details(&self, bucket: &Bucket) -> Result<BucketDetails, Error> {
+        self.services().catalog.bucket_details(bucket)
     }
 
     /// Lists the configured buckets.
-    pub fn buckets(&self) -> Result<Buckets, Error> {
+    pub fn buckets(&self) -> Result<BucketList, Error> {
         self.services().catalog.configured()
     }
 
@@ -114,7 +85,7 @@ impl Node {
         spec: BucketSpec,
         guard: Precondition,
         timeout: Duration,
-    ) -> BoxFuture<'_, Result<(BucketView, bool), Error>> {
+    ) -> BoxFuture<'_, Result<(BucketDetails, bool), Error>> {
         self.with_services(move |services| {
             Box::pin(services.bucket_changes.apply_settings(bucket, spec, guard, timeout))
         })
@@ -122,17 +93,8 @@ impl Node {
 
     /// Permanently deletes a bucket's data on all nodes.
     pub fn purge_bucket(&self, bucket: Bucket, timeout: Duration) -> BoxFuture<'_, Result<BucketView, Error>> {
-        self.purge_bucket_if(bucket, Precondition::default(), timeout)
-    }
-
-    /// Purges a bucket if `guard` holds.
-    pub fn purge_bucket_if(
-        &self,
-        bucket: Bucket,
-        guard: Precondition,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<BucketView, Error>> {
-        self.purge_bucket_with(bucket, PurgeOptions::default(), guard, timeout)
+        let purged = self.purge_bucket_with(bucket, PurgeOptions::default(), Precondition::default(), timeout);
+        Box::pin(async { Ok(purged.await?.view) })
     }
 
     /// Purges or deletes a bucket if `guard` holds.
@@ -142,13 +104,13 @@ impl Node {
         options: PurgeOptions,
         guard: Precondition,
         timeout: Duration,
-    ) -> BoxFuture<'_, Result<BucketView, Error>> {
+    ) -> BoxFuture<'_, Result<BucketDetails, Error>> {
         self.with_services(move |services| {
             Box::pin(purge::run(&services.bucket_changes, bucket, options, guard, timeout))
         })
     }
 
-    /// Returns what a request with this `timeout` must await before it uses [`Self::bucket_values`], if anything.
+    /// Returns what a request with this `timeout` must await before it uses the bucket's rules, if anything.
     pub fn wait_for_settings<'a>(
         &'a self,
         bucket: &'a Bucket,
@@ -195,18 +157,21 @@ impl Node {
         guard: Precondition,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<BucketView, Error>> {
-        self.purge_bucket_with(bucket, PurgeOptions::default().delete_settings(true), guard, timeout)
+        let deleted = self.purge_bucket_with(bucket, PurgeOptions::default().delete_settings(true), guard, timeout);
+        Box::pin(async { Ok(deleted.await?.view) })
     }
 }
 
 pub(crate) fn request_defaults(node: &Node, bucket: &Bucket) -> Result<BucketDefaults, Error> {
-    node.services().state.ensure_serving()?;
-    let kind = node.services().state.newest_layout()?.settings(bucket).kind();
+    let services = node.services();
+    services.state.ensure_serving()?;
+    let kind = services.state.newest_layout()?.settings(bucket).kind();
+    let rules = services.catalog.rules_of(bucket);
+
     let load_timeout = node.load_timeout(bucket).unwrap_or_default();
-    let rules = node.services().catalog.rules_of(bucket);
-    let defaults = BucketDefaults::new(&rules, Some(kind), load_timeout)
-        .with_negative_ttl(node.cache_view(bucket).as_ref(), rules.ttl);
-    Ok(BucketDefaults { max_clock_drift: node.lock_clock_drift(bucket), ..defaults })
+    let negative_ttl = services.state.cache.bucket(bucket).map(|cache| cache.settings.negative_ttl).unwrap_or_default();
+    let defaults = BucketDefaults::new(&rules, Some(kind), load_timeout).with_negative_ttl(negative_ttl, rules.ttl);
+    Ok(BucketDefaults { max_clock_drift: services.catalog.lock_clock_drift(kind), ..defaults })
 }
 
 pub(crate) async fn replace_settings(
@@ -231,7 +196,7 @@ pub(crate) async fn ensure_settings(
         if let Some(wait) = node.wait_for_settings(bucket, CONFIGURE_TIMEOUT) {
             wait.await?;
         }
-        Ok(node.bucket_details(node.bucket(bucket)?))
+        node.bucket_details(bucket)
     };
 
     let read_confirmed = || async {

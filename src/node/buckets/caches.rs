@@ -3,34 +3,38 @@
 use super::changes::{RECHECK_DELAY, busy_error};
 use super::survey::{self, Finding, Survey};
 use crate::dynamo::cluster::NodeContext;
-use crate::features::cache::{Source, check_origin, parse_settings};
+use crate::features::cache::{Source, check_origin};
 use crate::kv::Error;
-use crate::kv::admin::{BucketSpec, CacheSettings};
+use crate::kv::admin::{BucketPolicy, BucketSpec};
 use crate::node::state::NodeState;
-use crate::protocol::ring::Layout;
+use crate::protocol::ring::{Layout, Role};
 use crate::protocol::types::{Bucket, Mono};
 
-/// Validates the cache settings in `spec` against the cluster. Returns `None` for a store bucket.
+/// Validates the cache settings in `spec` against the cluster. The policy is empty for a store bucket.
 pub(super) fn check_cache_spec(
     node: &NodeState,
     bucket: &Bucket,
     spec: &BucketSpec,
     layout: &Layout,
-) -> Result<Option<CacheSettings>, Error> {
+) -> Result<BucketPolicy, Error> {
     let current = layout.settings(bucket);
-    let role = spec.layout_settings(current, &layout.spec().default_bucket)?.role;
-    if current.is_configured() && current.role != role {
+    let wanted = spec.layout_settings(current, &layout.spec().default_bucket)?;
+    if current.is_configured() && current.role != wanted.role {
         // The layout change reports that the role is fixed.
-        return Ok(None);
+        return Ok(BucketPolicy::default());
     }
 
-    if !current.is_configured()
-        && let Some(mode) = spec.kind(current)?.special_mode()
-    {
-        check_backs_no_cache(node, bucket, &format!("have mode={mode}"))?;
+    if !current.is_configured() {
+        spec.check_role(&wanted)?;
+        if let Some(mode) = wanted.kind().special_mode() {
+            check_backs_no_cache(node, bucket, &format!("have mode={mode}"))?;
+        }
     }
 
-    let Some(settings) = parse_settings(spec, role)? else { return Ok(None) };
+    let settings = spec.cache_policy(wanted.role)?;
+    if wanted.role == Role::Store {
+        return Ok(settings);
+    }
     if let Some(template) = &settings.origin {
         check_origin(template, &node.options.load().cache.allowed_origins)?;
     }
@@ -54,7 +58,7 @@ pub(super) fn check_cache_spec(
         }
         Some(_) => {}
     }
-    Ok(Some(settings))
+    Ok(settings)
 }
 
 /// Refuses a new cache whose backing bucket has neither settings nor data. A misspelt name would become a store that has replicas
@@ -62,7 +66,7 @@ pub(super) fn check_cache_spec(
 pub(super) async fn check_backing_exists(
     node: &NodeState,
     cache: &Bucket,
-    settings: &CacheSettings,
+    settings: &BucketPolicy,
     deadline: Mono,
 ) -> Result<(), Error> {
     let Some(backing) = settings.backing.as_deref().and_then(|name| Bucket::new(name).ok()) else { return Ok(()) };

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use super::names::{self, StoredNames};
 use crate::dynamo::cluster::LayoutSnapshot;
-use crate::features::cache::DEFAULT_TTL;
-use crate::kv::admin::{BucketList, BucketRules, BucketValues, BucketView, Buckets, GossipedSettings, HealthWarning};
+use crate::kv::admin::{
+    BucketDetails, BucketList, BucketRules, BucketView, DEFAULT_CACHE_TTL, GossipedSettings, HealthWarning, Placement,
+};
 use crate::kv::index::check_elements;
 use crate::kv::{Error, Value};
 use crate::node::state::NodeState;
-use crate::protocol::causality::BlindWrites;
 use crate::protocol::index::may_exceed_array_limits;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::live::PendingStep;
@@ -33,7 +33,7 @@ impl Catalog {
     }
 
     pub(crate) fn rules_of(&self, bucket: &Bucket) -> BucketRules {
-        self.default_rules().with(&self.bucket_values(bucket))
+        self.rules_over(bucket, self.default_rules())
     }
 
     /// Returns the request defaults and limits that apply unless a bucket overrides them.
@@ -42,23 +42,21 @@ impl Catalog {
         let cluster = &config.cluster;
         let node = &config.node;
         BucketRules {
-            ttl: None,
             r: cluster.r,
             w: cluster.w,
-            blind_writes: BlindWrites::Sibling,
             max_value: node.max_value as u64,
             max_siblings: node.max_siblings,
             max_object: node.max_object as u64,
-            sloppy: false,
+            ..BucketRules::BUILT_IN
         }
     }
 
-    pub(super) fn bucket_values(&self, bucket: &Bucket) -> BucketValues {
+    /// Returns the bucket's rules, given the `defaults` of the node or of a listener.
+    pub(super) fn rules_over(&self, bucket: &Bucket, defaults: BucketRules) -> BucketRules {
         let snapshot = self.node.layout_manager.borrow_snapshot();
-        snapshot.as_ref().map_or_else(BucketValues::default, |snapshot| {
+        snapshot.as_ref().map_or(defaults, |snapshot| {
             let settings = snapshot.newest().settings(bucket);
-            let own = self.node.buckets.values(bucket, settings.gossip_id());
-            self.with_kind_defaults(bucket, settings.kind(), own)
+            self.node.buckets.rules(bucket, settings.gossip_id(), self.kind_defaults(bucket, settings.kind(), defaults))
         })
     }
 
@@ -76,10 +74,11 @@ impl Catalog {
         self.kind_of(bucket) == Some(BucketKind::Linearizable)
     }
 
-    pub(crate) fn configured(&self) -> Result<Buckets, Error> {
+    pub(crate) fn configured(&self) -> Result<BucketList, Error> {
         let layout = self.node.newest_layout()?;
         let configured = layout.spec().buckets.iter().filter(|(_, settings)| settings.is_configured());
-        Ok(Buckets { buckets: configured.map(|(bucket, _)| self.bucket_view(bucket)).collect::<Result<_, _>>()? })
+        let buckets = configured.map(|(bucket, _)| self.bucket_view(bucket));
+        Ok(BucketList { buckets: buckets.collect::<Result<_, _>>()?, ..BucketList::default() })
     }
 
     pub(crate) async fn all(&self, timeout: Duration) -> Result<BucketList, Error> {
@@ -95,16 +94,35 @@ impl Catalog {
 
     pub(super) fn bucket_view(&self, bucket: &Bucket) -> Result<BucketView, Error> {
         let snapshot = self.node.layout_manager.snapshot().ok_or_else(Error::not_in_cluster)?;
-        let chained = snapshot.newest().settings(bucket);
-        let values = self.node.buckets.values(bucket, chained.gossip_id());
-        let defaults =
-            self.default_rules().with(&self.with_kind_defaults(bucket, chained.kind(), BucketValues::default()));
-        Ok(BucketView {
-            layout: snapshot.newest().version(),
-            waits_for: self.lagging_members(&snapshot, chained),
-            etag: self.bucket_etag(bucket, chained),
-            ..BucketView::new(bucket, chained, &values, &defaults)
+        Ok(self.describe(&snapshot, bucket).view)
+    }
+
+    pub(super) fn bucket_details(&self, bucket: &Bucket) -> Result<BucketDetails, Error> {
+        let snapshot = self.node.layout_manager.snapshot().ok_or_else(Error::not_in_cluster)?;
+        let drift = self.lock_clock_drift(snapshot.newest().settings(bucket).kind());
+        Ok(BucketDetails {
+            max_clock_drift: drift.map(|drift| format!("{}ms", drift.as_micros().div_ceil(1_000))),
+            placement: Some(Placement::new(&snapshot.chain, bucket, &self.rules_of(bucket))),
+            ..self.describe(&snapshot, bucket)
         })
+    }
+
+    /// Returns the time by which a lock may expire early, for the kind of bucket that has locks.
+    pub(super) fn lock_clock_drift(&self, kind: BucketKind) -> Option<Duration> {
+        (kind == BucketKind::Linearizable).then(|| self.node.current_config.load().cluster.max_clock_drift)
+    }
+
+    /// Returns the bucket's settings, and how far they have spread.
+    fn describe(&self, snapshot: &LayoutSnapshot, bucket: &Bucket) -> BucketDetails {
+        let settings = snapshot.newest().settings(bucket);
+        let policy = self.node.buckets.policy(bucket, settings.gossip_id());
+        let defaults = self.kind_defaults(bucket, settings.kind(), self.default_rules());
+
+        let mut details = BucketDetails::new(bucket, settings, &policy, defaults);
+        details.view.layout = snapshot.newest().version();
+        details.view.waits_for = self.lagging_members(snapshot, settings);
+        details.view.etag = self.bucket_etag(bucket, settings);
+        details
     }
 
     /// Returns the names of the members that block the layout change, or that may not use a bucket's current settings.
@@ -147,7 +165,7 @@ impl Catalog {
     pub(crate) fn unsatisfiable_levels_warning(&self, layout: &Layout) -> Option<HealthWarning> {
         let beyond = |(bucket, chained): (&Bucket, &BucketSettings)| {
             let kept = chained.effective_n(layout);
-            let levels = self.node.buckets.values(bucket, chained.gossip_id()).unsatisfiable_levels(kept);
+            let levels = self.node.buckets.policy(bucket, chained.gossip_id()).unsatisfiable_levels(kept);
             (!levels.is_empty()).then(|| (bucket.clone(), levels, kept))
         };
         let beyond: Vec<_> = layout.spec().buckets.iter().filter_map(beyond).collect();
@@ -166,35 +184,25 @@ impl Catalog {
         Some(HealthWarning { code: "level_out_of_reach".into(), text, command })
     }
 
-    /// Fills in the unset values for which the bucket's kind has its own defaults.
-    fn with_kind_defaults(&self, bucket: &Bucket, kind: BucketKind, own: BucketValues) -> BucketValues {
+    /// Replaces the `defaults` for which the bucket's kind has its own.
+    fn kind_defaults(&self, bucket: &Bucket, kind: BucketKind, defaults: BucketRules) -> BucketRules {
         match kind {
-            BucketKind::Cache => self.with_cache_defaults(bucket, own),
-            BucketKind::Linearizable => with_majority_defaults(own),
-            BucketKind::Siblings | BucketKind::LastWriteWins | BucketKind::Mergeable(_) => own,
+            BucketKind::Cache => self.cache_defaults(bucket, defaults),
+            // The cluster's defaults may be weaker than a majority.
+            BucketKind::Linearizable => BucketRules { r: Level::Quorum, w: Level::Quorum, ..defaults },
+            BucketKind::Siblings | BucketKind::LastWriteWins | BucketKind::Mergeable(_) => defaults,
         }
     }
 
-    /// Fills in a cache bucket's unset values: the default TTL, and its backing bucket's levels and value limit. Without one,
-    /// reads need one copy.
-    fn with_cache_defaults(&self, bucket: &Bucket, own: BucketValues) -> BucketValues {
-        let Some(cache) = self.node.cache.bucket(bucket) else { return own };
-        let values_of = |backing| self.node.buckets.values(backing, cache.layout().settings(backing).gossip_id());
-        let backing = cache.backing().map(values_of).unwrap_or_default();
-        BucketValues {
-            ttl: own.ttl.or(Some(DEFAULT_TTL)),
-            r: own.r.or(backing.r).or(cache.backing().is_none().then_some(Level::One)),
-            w: own.w.or(backing.w),
-            sloppy: own.sloppy.or(backing.sloppy),
-            max_value: own.max_value.or(backing.max_value),
-            ..own
-        }
+    /// Gives a cache the default TTL, and its backing bucket's levels and value limit. Without one, reads need one copy.
+    fn cache_defaults(&self, bucket: &Bucket, defaults: BucketRules) -> BucketRules {
+        let Some(cache) = self.node.cache.bucket(bucket) else { return defaults };
+        let BucketRules { r, w, sloppy, max_value, .. } = match cache.backing() {
+            Some(backing) => self.node.buckets.rules(backing, cache.layout().settings(backing).gossip_id(), defaults),
+            None => BucketRules { r: Level::One, ..defaults },
+        };
+        BucketRules { ttl: Some(DEFAULT_CACHE_TTL), r, w, sloppy, max_value, ..defaults }
     }
-}
-
-/// Fills in a linearizable bucket's unset levels. The cluster's defaults may be weaker than a majority.
-fn with_majority_defaults(own: BucketValues) -> BucketValues {
-    BucketValues { r: own.r.or(Some(Level::Quorum)), w: own.w.or(Some(Level::Quorum)), ..own }
 }
 
 fn settings_etag(bucket: &Bucket, chained: &BucketSettings, own: Option<&GossipedSettings>) -> String {

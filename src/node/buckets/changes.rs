@@ -14,16 +14,15 @@ use super::catalog::{Catalog, blocking_members};
 use super::emptiness::{Checked, EmptinessCheck};
 use super::lease::SettingsLeases;
 use super::{exclusion, indexes};
-use crate::dynamo::cluster::{
-    EarlierTwin, NodeContext, ProposalOutcome, ProposeError, SettingsChange, SettingsUpdateError,
+use crate::dynamo::cluster::{EarlierTwin, NodeContext, ProposalOutcome, ProposeError, SettingsUpdateError};
+use crate::kv::admin::{
+    BucketDetails, BucketPolicy, BucketRules, BucketSpec, GossipedSettings, Placement, Precondition,
 };
-use crate::features::cache::parse_settings;
-use crate::kv::admin::{BucketRules, BucketSpec, BucketValues, BucketView, GossipedSettings, Placement, Precondition};
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::node::state::NodeState;
 use crate::platform::env::Bug;
 use crate::protocol::quorum::Level;
-use crate::protocol::ring::buckets::{BucketError, set_with_kind};
+use crate::protocol::ring::buckets::{BucketError, set};
 use crate::protocol::ring::change::{SuccessorError, classify_successor};
 use crate::protocol::ring::grouping::with_delimiter;
 use crate::protocol::ring::{BucketKind, Layout};
@@ -168,11 +167,13 @@ impl BucketChanges {
         let current = layout.settings(bucket);
         let Some(gossiped) = self.node.buckets.settings(bucket, current.gossip_id()) else { return Ok(false) };
         let wanted = spec.layout_settings(current, &layout.spec().default_bucket)?;
-        Ok(matches!(set_with_kind(&layout, bucket, &wanted, spec.kind(current)?, spec.changes), Ok(None))
-            && spec.delimiter(current)? == current.delimiter()
-            && spec.values(&self.catalog.default_rules(), current.replicas_in(&layout))? == gossiped.values()
-            && parse_settings(spec, wanted.role)? == gossiped.cache()
-            && gossiped.guard_rails().with(spec) == gossiped.guard_rails())
+        spec.check_role(&wanted)?;
+        let has_layout_half = matches!(set(&layout, bucket, &wanted), Ok(None))
+            && spec.delimiter(current, wanted.role)? == current.delimiter();
+
+        let cache = spec.cache_policy(wanted.role)?;
+        let policy = spec.policy(cache, self.catalog.default_rules(), current.replicas_in(&layout))?;
+        Ok(has_layout_half && gossiped.is_repeated_by(&policy, spec))
     }
 
     pub(super) async fn apply_settings(
@@ -181,7 +182,7 @@ impl BucketChanges {
         spec: BucketSpec,
         guard: Precondition,
         timeout: Duration,
-    ) -> Result<(BucketView, bool), Error> {
+    ) -> Result<(BucketDetails, bool), Error> {
         self.node.ensure_serving()?;
         let deadline = self.node.env.clock.now() + timeout;
         if guard.matches.as_deref() == Some("*") {
@@ -227,7 +228,7 @@ impl BucketChanges {
         guard: &Precondition,
         attempt: Attempt,
         deadline: Mono,
-    ) -> Result<Option<(BucketView, bool)>, Error> {
+    ) -> Result<Option<(BucketDetails, bool)>, Error> {
         let node = &*self.node;
         let left = || node.env.deadline(deadline).left();
         let read_settings =
@@ -249,23 +250,20 @@ impl BucketChanges {
         let defaults = self.catalog.default_rules();
 
         let cache = check_cache_spec(node, bucket, spec, &before)?;
-        if let Some(cache) = &cache {
-            Box::pin(check_backing_exists(node, bucket, cache, deadline)).await?;
-        }
+        Box::pin(check_backing_exists(node, bucket, &cache, deadline)).await?;
 
         let emptiness = EmptinessCheck::new(node, bucket, spec.ignore_unreachable == Some(true), deadline);
         let make = |newest: &Layout| {
             guard.check(bucket, self.catalog.bucket_etag(bucket, newest.settings(bucket)).as_deref(), true)?;
-            next_layout(newest, bucket, spec, &defaults)
+            next_layout(newest, bucket, spec, defaults)
         };
         let decided = self.propose_bucket_change(deadline, EarlierTwin::Wins, Some(&emptiness), make).await?;
         log_placement_warning(decided.as_ref(), bucket);
 
         let layout = decided.clone().map_or_else(|| node.newest_layout(), Ok)?;
         let chained = layout.settings(bucket);
-        let values = spec.values(&defaults, chained.replicas_in(&layout))?;
-        let change = SettingsChange { values: &values, cache: cache.as_ref(), guard_rails: Some(spec) };
-        let changed = node.buckets.change(bucket, chained.gossip_id(), change, is_as_taken, left());
+        let policy = spec.policy(cache, defaults, chained.replicas_in(&layout))?;
+        let changed = node.buckets.change(bucket, chained.gossip_id(), &policy, spec, is_as_taken, left());
         let stored = changed.await.map_err(|unset| unconfirmed_error(&unset, decided.as_ref()))?;
         if let Some(lease) = lease {
             lease.confirm().await?;
@@ -292,13 +290,13 @@ impl BucketChanges {
         node.usage.maintain();
         let behind = exclusion::wait_until_in_effect(node, bucket, &layout, deadline).await;
 
-        let mut view = self.catalog.bucket_view(bucket)?;
+        let mut details = self.catalog.bucket_details(bucket)?;
         for member in behind.into_iter().chain(stored.missing.iter().map(|store| node.layout_manager.name(*store))) {
-            if !view.waits_for.contains(&member) {
-                view.waits_for.push(member);
+            if !details.view.waits_for.contains(&member) {
+                details.view.waits_for.push(member);
             }
         }
-        Ok(Some((view, created)))
+        Ok(Some((details, created)))
     }
 }
 
@@ -307,22 +305,23 @@ fn next_layout(
     newest: &Layout,
     bucket: &Bucket,
     spec: &BucketSpec,
-    defaults: &BucketRules,
+    defaults: BucketRules,
 ) -> Result<Option<Layout>, Error> {
     let current = newest.settings(bucket);
     let wanted = spec.layout_settings(current, &newest.spec().default_bucket)?;
-    let next = set_with_kind(newest, bucket, &wanted, spec.kind(current)?, spec.changes)
-        .map_err(|error| bucket_error(&error))?;
+    spec.check_role(&wanted)?;
+    let next = set(newest, bucket, &wanted).map_err(|error| bucket_error(&error))?;
 
+    // The policy is stored after the layout, which must not change for a request that then fails.
     let after = next.as_ref().unwrap_or(newest);
     let chained = after.settings(bucket);
-    let values = spec.values(defaults, chained.replicas_in(after))?;
+    let policy = spec.policy(BucketPolicy::default(), defaults, chained.replicas_in(after))?;
     let kept = chained.effective_n(after);
     if chained.kind() == BucketKind::Linearizable {
         let regions = after.regions().filter(|region| chained.n_in(region) > 0).count();
-        check_majority_defaults(&values, kept, regions)?;
+        check_majority_defaults(&policy, kept, regions)?;
     }
-    if let Some((name, level)) = values.unsatisfiable_levels(kept).first() {
+    if let Some((name, level)) = policy.unsatisfiable_levels(kept).first() {
         let requested = chained.replicas_in(after);
         let detail = format!(
             "{name} must be 1 to {kept}, quorum or all, got {level}; the bucket specifies {requested} \
@@ -330,7 +329,7 @@ fn next_layout(
         );
         return Err(Error::bad_parameter(detail));
     }
-    let delimiter = spec.delimiter(current)?;
+    let delimiter = spec.delimiter(current, wanted.role)?;
 
     let Some(next) = next else { return Ok(None) };
     indexes::check_kind(&next, bucket)?;
@@ -383,14 +382,14 @@ pub(super) fn settings_error(unset: &SettingsUpdateError) -> Error {
 }
 
 /// Rejects bucket defaults under which every write to a linearizable bucket with `replicas` replicas would fail.
-fn check_majority_defaults(values: &BucketValues, replicas: usize, regions: usize) -> Result<(), Error> {
-    let is_weak = values.w.is_some_and(|w| match w {
+fn check_majority_defaults(policy: &BucketPolicy, replicas: usize, regions: usize) -> Result<(), Error> {
+    let is_weak = policy.w.is_some_and(|w| match w {
         Level::Any => true,
         Level::LocalOne => replicas > 1,
         Level::LocalQuorum => regions > 1,
         w => w.number().is_some_and(|count| 2 * count <= replicas),
     });
-    if is_weak || values.sloppy == Some(true) {
+    if is_weak || policy.sloppy == Some(true) {
         let detail = "a linearizable bucket writes to a majority of all its replicas; leave w and sloppy unset";
         return Err(Error::bad_parameter(detail));
     }

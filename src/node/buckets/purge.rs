@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use super::changes::{BucketChanges, bucket_error, settings_error};
 use super::emptiness::{EmptinessCheck, names_in_region};
-use super::guard_rails;
 use crate::dynamo::cluster::EarlierTwin;
 use crate::dynamo::replica::ISOLATED_AFTER;
-use crate::kv::admin::{BucketView, Precondition, PurgeOptions};
-use crate::kv::{Error, ErrorCode, Outcome};
+use crate::kv::admin::{BucketDetails, Precondition, PurgeOptions};
+use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::node::state::NodeState;
 use crate::platform::env::Bug;
 use crate::protocol::ring::buckets::{delete, purge};
@@ -28,13 +27,13 @@ pub(super) async fn run(
     options: PurgeOptions,
     guard: Precondition,
     timeout: Duration,
-) -> Result<BucketView, Error> {
+) -> Result<BucketDetails, Error> {
     let BucketChanges { node, catalog, leases, .. } = changes;
     node.ensure_serving()?;
     let deadline = node.env.clock.now() + timeout;
     let left = || deadline.since(node.env.clock.now());
 
-    guard_rails::check_unprotected(node, &bucket, timeout).await?;
+    check_unprotected(node, &bucket, timeout).await?;
     let is_store = catalog.kind_of(&bucket) != Some(BucketKind::Cache);
     if is_store && !options.ignore_unreachable && !node.env.buggify.injects(Bug::PurgeDespiteCut) {
         check_no_quorum_is_missing(node, &bucket, left()).await?;
@@ -44,13 +43,13 @@ pub(super) async fn run(
     let mut lease = None;
     if guard.matches.as_deref().is_some_and(|tag| tag != "*") {
         lease = Some(leases.take(&node.newest_layout()?, &bucket, deadline).await?);
-        guard_rails::check_unprotected(node, &bucket, left()).await?;
+        check_unprotected(node, &bucket, left()).await?;
     }
 
     let change = if options.delete_settings { delete } else { purge };
     let make = |newest: &Layout| {
         // The change may have waited for another one.
-        guard_rails::check_known_unprotected(node, &bucket)?;
+        check_known_unprotected(node, &bucket)?;
         guard.check(&bucket, catalog.bucket_etag(&bucket, newest.settings(&bucket)).as_deref(), false)?;
         change(newest, &bucket).map(Some).map_err(|error| bucket_error(&error))
     };
@@ -69,7 +68,23 @@ pub(super) async fn run(
         }
         node.env.clock.sleep(node.env.deadline(others_isolated_at).left()).await;
     }
-    catalog.bucket_view(&bucket)
+    catalog.bucket_details(&bucket)
+}
+
+/// Fails if the bucket is protected. It asks a majority, because this node may have missed the setting (I-PROTECT).
+pub(crate) async fn check_unprotected(node: &NodeState, bucket: &Bucket, timeout: Duration) -> Result<(), Error> {
+    node.buckets.read_from_majority(timeout).await.map_err(|unread| settings_error(&unread))?;
+    check_known_unprotected(node, bucket)
+}
+
+/// Fails if this node knows the bucket to be protected.
+fn check_known_unprotected(node: &NodeState, bucket: &Bucket) -> Result<(), Error> {
+    let id = node.layout_manager.newest().map(|layout| layout.settings(bucket).gossip_id());
+    if id.is_some_and(|id| node.buckets.policy(bucket, id).protected) {
+        let detail = format!("bucket {bucket} has protected=true, so nothing was deleted; set protected=false first");
+        return Err(Error::bad_parameter(detail).with_reason(ErrorReason::Protected));
+    }
+    Ok(())
 }
 
 /// Fails if the members that do not answer could acknowledge a quorum write on their own.

@@ -13,7 +13,7 @@ use crate::features::transactions::scan_plan;
 use crate::kv::keyspace::{KeyCount, KeyRange, Keys, Keyspace, KeyspaceKind};
 use crate::kv::{Error, ListCursor, ListOptions, MAX_PAGE_KEYS};
 use crate::node::Node;
-use crate::node::buckets::guard_rails;
+use crate::node::buckets::purge;
 use crate::node::state::NodeState;
 use crate::platform::env::BoxFuture;
 use crate::platform::env::Pages;
@@ -23,7 +23,7 @@ use crate::protocol::types::{Bucket, ListRange, Wall};
 
 impl Keyspace for Node {
     fn check_unprotected<'a>(&'a self, bucket: &'a Bucket, timeout: Duration) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move { guard_rails::check_unprotected(&self.services().state, bucket, timeout).await })
+        Box::pin(async move { purge::check_unprotected(&self.services().state, bucket, timeout).await })
     }
 
     fn kind(&self, bucket: &Bucket) -> Result<KeyspaceKind, Error> {

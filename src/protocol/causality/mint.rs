@@ -87,7 +87,7 @@ pub enum Supersedes {
 
 /// Bucket policy for a PUT without a context.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub enum BlindWrites {
+pub(crate) enum BlindWrites {
     /// The value becomes a sibling of the existing values.
     #[default]
     Sibling,

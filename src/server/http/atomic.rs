@@ -23,7 +23,7 @@ pub(super) async fn condition(
     id: &ObjectId,
     headers: &HeaderMap,
 ) -> Result<Option<Condition>, Problem> {
-    let is_cache = || api.node.cache_view(&id.bucket).is_some();
+    let is_cache = || api.node.is_ready_cache(&id.bucket);
     let is_atomic = || is_linearizable(api, &id.bucket) || is_cache();
     let [required, excluded] = [header::IF_MATCH, header::IF_NONE_MATCH].map(|name| EntityTags::of(headers, &name));
     let by_time = [header::IF_MODIFIED_SINCE, header::IF_UNMODIFIED_SINCE, header::IF_RANGE];

@@ -13,10 +13,9 @@ use super::body::refuse_options;
 use super::params;
 use super::problem::Problem;
 use super::route_table::{Call, Reply, json};
-use crate::kv::admin::{BucketSpec, BucketView, Precondition, PurgeOptions};
+use crate::kv::admin::{BucketDetails, BucketSpec, BucketView, Precondition, PurgeOptions};
 use crate::kv::ensure::CONFIRM_TIMEOUT;
 use crate::kv::{Error, ListCursor, Outcome};
-use crate::node::Node;
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::Bucket;
 
@@ -31,7 +30,7 @@ pub(super) async fn list(call: Call<'_>) -> Result<Reply, Problem> {
     let allow_gaps = call.query.flag("allow_gaps")?;
     let services = node.services();
     let usage = with_statistics.then_some(&services.state.usage);
-    let buckets = async { if with_data { node.all_buckets(timeout).await } else { Ok(node.buckets()?.into()) } };
+    let buckets = async { if with_data { node.all_buckets(timeout).await } else { node.buckets() } };
     let (all, usage) = join(buckets, OptionFuture::from(usage.map(|usage| usage.statistics(timeout)))).await;
     let mut all = all?;
     if !allow_gaps {
@@ -58,7 +57,7 @@ pub(super) async fn get(call: Call<'_>) -> Result<Reply, Problem> {
 
     // Clients take their default levels from the response.
     call.api.wait_for_settings(&bucket).await?;
-    bucket_response(node, StatusCode::OK, node.bucket(&bucket)?)
+    bucket_response(StatusCode::OK, node.bucket_details(&bucket)?)
 }
 
 pub(super) async fn put(call: Call<'_>) -> Result<Reply, Problem> {
@@ -74,8 +73,8 @@ pub(super) async fn put(call: Call<'_>) -> Result<Reply, Problem> {
         caller.require(Right::Read, &backing)?;
         caller.require(Right::Write, &backing)?;
     }
-    let (view, created) = node.set_bucket(bucket, spec, guard, timeout).await?;
-    bucket_response(node, if created { StatusCode::CREATED } else { StatusCode::OK }, view)
+    let (details, created) = node.set_bucket(bucket, spec, guard, timeout).await?;
+    bucket_response(if created { StatusCode::CREATED } else { StatusCode::OK }, details)
 }
 
 pub(super) async fn delete(call: Call<'_>) -> Result<Reply, Problem> {
@@ -86,7 +85,7 @@ pub(super) async fn delete(call: Call<'_>) -> Result<Reply, Problem> {
     let guard = parse_precondition(&call.parts.headers)?;
     let has_etag = guard.matches.as_deref().is_some_and(|tag| tag != "*");
     let deleted = node.purge_bucket_with(bucket, purge_options(&call)?.delete_settings(true), guard, timeout).await;
-    bucket_response(node, StatusCode::OK, deleted.map_err(|error| delete_problem(error, has_etag))?)
+    bucket_response(StatusCode::OK, deleted.map_err(|error| delete_problem(error, has_etag))?)
 }
 
 pub(super) async fn purge(call: Call<'_>) -> Result<Reply, Problem> {
@@ -97,7 +96,7 @@ pub(super) async fn purge(call: Call<'_>) -> Result<Reply, Problem> {
     let before = node.bucket(&bucket)?.generation;
     let guard = parse_precondition(&call.parts.headers)?;
     let purged = node.purge_bucket_with(bucket, purge_options(&call)?, guard, timeout).await;
-    bucket_response(node, StatusCode::OK, purged.map_err(|error| purge_problem(error, before))?)
+    bucket_response(StatusCode::OK, purged.map_err(|error| purge_problem(error, before))?)
 }
 
 fn purge_options(call: &Call<'_>) -> Result<PurgeOptions, Problem> {
@@ -139,8 +138,7 @@ fn purge_problem(mut error: Error, before: u64) -> Problem {
     Problem::from(error).without_retry()
 }
 
-fn bucket_response(node: &Node, status: StatusCode, view: BucketView) -> Result<Reply, Problem> {
-    let details = node.bucket_details(view);
+fn bucket_response(status: StatusCode, details: BucketDetails) -> Result<Reply, Problem> {
     let mut response: Reply = json(&details)?;
     *response.status_mut() = status;
     if let Some(tag) = details.view.etag.as_ref().and_then(|tag| HeaderValue::try_from(format!("\"{tag}\"")).ok()) {

@@ -29,7 +29,7 @@ pub(super) async fn delete_keys(call: Call<'_>) -> Result<Reply, Problem> {
     if is_conditional(&call.parts.headers) {
         return Err(Error::bad_parameter("a range delete has no conditions; omit If-Match and If-None-Match").into());
     }
-    if api.node.cache_view(&bucket).is_some() {
+    if api.node.is_ready_cache(&bucket) {
         let advice = api
             .node
             .backing_bucket(&bucket)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::kv::admin::{BucketRules, };
+use crate::kv::admin::BucketRules;
 use crate::node::Node;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::Bucket;
@@ -38,7 +38,7 @@ impl RequestLimits {
     pub(crate) fn for_bucket(self, node: &Node, bucket: &Bucket) -> Self {
         let Self { r, w, sloppy, max_value, .. } = self;
         let listener = BucketRules { r, w, sloppy, max_value: max_value as u64, ..BucketRules::BUILT_IN };
-        let BucketRules { r, w, sloppy, max_value, .. } = listener.with(&node.bucket_values(bucket));
+        let BucketRules { r, w, sloppy, max_value, .. } = node.bucket_rules(bucket, listener);
         Self { r, w, sloppy, max_value: usize::try_from(max_value).unwrap_or(usize::MAX), ..self }
     }
 

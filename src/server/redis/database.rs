@@ -21,12 +21,11 @@ use crate::datatypes::redis::{
     to_redis_type,
 };
 use crate::datatypes::transactions::Backlogs;
-use crate::kv::admin::{Precondition};
+use crate::kv::admin::{BucketRules, Precondition, parse_spec};
 use crate::kv::atomic::{AtomicKv, Backlog, Output};
 use crate::kv::context_read::ContextRead;
-use crate::kv::defaults::parse_spec;
 use crate::kv::keyspace::{Keyspace, KeyspaceKind};
-use crate::kv::{Kv, Error, ErrorCode, ReadAnswer, ReadOptions, Value, WriteOptions, WriteRequest};
+use crate::kv::{Error, ErrorCode, Kv, ReadAnswer, ReadOptions, Value, WriteOptions, WriteRequest};
 use crate::platform::env::BoxFuture;
 use crate::platform::env::compute::compute;
 use crate::protocol::causality::mergeable::LONG_AGO;
@@ -195,7 +194,7 @@ impl Database<'_> {
         if self.kind.is_cache() {
             return None;
         }
-        self.server.node.bucket_values(self.bucket).ttl
+        self.server.node.bucket_rules(self.bucket, BucketRules::BUILT_IN).ttl
     }
 
     pub(super) fn id(&self, key: &Bytes) -> Result<ObjectId, Failure> {

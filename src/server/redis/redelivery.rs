@@ -17,8 +17,9 @@ use super::session::{Call, Session};
 use crate::datatypes::atomic::{Action, Operation};
 use crate::datatypes::redis::{Program, Protocol, Reply, split_replies};
 use crate::datatypes::transactions::{BoundProgram, Findings, View};
+use crate::kv::admin::BucketRules;
 use crate::kv::atomic::{AtomicKv, Backlog, Body, Output};
-use crate::kv::keyspace::{Keyspace, KeyRange, KeyspaceKind};
+use crate::kv::keyspace::{KeyRange, Keyspace, KeyspaceKind};
 use crate::kv::{Error, MAX_PAGE_KEYS};
 use crate::platform::env::Env;
 use crate::protocol::types::{Bucket, Key, ObjectId, StoreId};
@@ -207,7 +208,7 @@ async fn sweep_database(server: &Server, bucket: &Bucket) -> Result<(), Error> {
             continue;
         }
         let max_value = server.limits.get().for_read(node, bucket).max_value as u64;
-        let default_ttl = node.bucket_values(bucket).ttl;
+        let default_ttl = node.bucket_rules(bucket, BucketRules::BUILT_IN).ttl;
         let body = PutBack { record: &record, bucket, max_value, default_ttl, findings: Default::default() };
         let timeout = server.bucket_timeout();
         let is_full = node.run_transaction(bucket, &body, timeout, timeout).await?.is_err();

@@ -226,7 +226,10 @@ async fn lose_cache(node: &Node) {
 }
 
 fn has_cache(node: &Node) -> bool {
-    node.cache_view(&id("c", "k").bucket).is_some_and(|view| view.ttl_jitter == 7)
+    node.bucket_details(&id("c", "k").bucket)
+        .ok()
+        .and_then(|details| details.cache)
+        .is_some_and(|view| view.ttl_jitter == 7)
 }
 
 #[cfg(all(feature = "http", feature = "client"))]

@@ -80,12 +80,16 @@ async fn purge(bucket: &BucketRun<'_>) {
     let options =
         PurgeOptions::default().ignore_unreachable(bucket.run.plan.has_overlaps && bucket.run.entropy.chance(0.5));
     let name = bucket.plan.name.clone();
-    let view = bucket
+    let purged = bucket
         .send(&mut call, async |_, node| {
             node.purge_bucket_with(name, options, Precondition::default(), 4 * SECOND).await
         })
         .await;
-    bucket.history.borrow_mut().purges.push(Purge { call, generation: view.ok().map(|view| view.generation) });
+    bucket
+        .history
+        .borrow_mut()
+        .purges
+        .push(Purge { call, generation: purged.ok().map(|details| details.view.generation) });
 }
 
 pub(super) async fn manage(bucket: &BucketRun<'_>) {

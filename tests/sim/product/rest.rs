@@ -162,7 +162,7 @@ async fn compare_reads(bucket: &BucketRun<'_>, machine: usize) -> Result<(), Str
             }
         }
     }
-    if run.cluster.node(machine).unwrap().has_change_feed(&plan.name) {
+    if run.cluster.node(machine).unwrap().bucket_details(&plan.name).is_ok_and(|details| details.changes) {
         let mut pages = 0..100;
         while feed::step(bucket, machine, Duration::ZERO).await.map_err(failed)? {
             pages.next().ok_or_else(|| format!("{plan:?}: the feed does not end"))?;

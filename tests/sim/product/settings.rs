@@ -89,9 +89,9 @@ impl Workload<'_> {
                     return node.purge_bucket_with(plan.name.clone(), delete, guard, 10 * SECOND).await;
                 };
                 let spec = serde_json::from_value(json!({"ttl": format!("{days}d")})).unwrap();
-                node.set_bucket(plan.name.clone(), spec, guard, 10 * SECOND).await.map(|(view, _)| view)
+                node.set_bucket(plan.name.clone(), spec, guard, 10 * SECOND).await.map(|(details, _)| details)
             });
-            let waits_for = sent.await.map(|view| view.waits_for).unwrap_or_default();
+            let waits_for = sent.await.map(|details| details.view.waits_for).unwrap_or_default();
             self.changes.borrow_mut()[index] = Change { call, days, waits_for };
             self.probe((machine + 1) % run.plan.nodes, None).await;
         }

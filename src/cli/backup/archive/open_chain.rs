@@ -79,8 +79,7 @@ impl OpenChain {
         // Only a node that could check another chain reports this.
         let is_unchecked = self.header.as_ref().and_then(|header| header.transactions) == Some(Transactions::Unchecked);
         let max_age = if is_unchecked { least_age.min(keep) } else { keep };
-        let may_omit =
-            |header: &Header| header.omitted.is_none() && header.bucket["settings"]["mode"] == "linearizable";
+        let may_omit = |header: &Header| header.omitted.is_none() && header.is_linearizable();
         self.change_bytes > self.scan_bytes.max(MIN_CHAIN_BYTES)
             || self.header.as_ref().is_some_and(may_omit)
             || self.first_point.is_some_and(|first| first + max_age < self.ends)

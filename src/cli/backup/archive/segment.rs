@@ -16,6 +16,7 @@ use crate::cli::backup::repository::read_object;
 use crate::cli::backup::{BackupError, Repository};
 use crate::cli::export_format::{ExportedKey, ExportedSettings};
 use crate::kv::{Change, ChangeCursor, Transactions};
+use crate::protocol::ring::BucketKind;
 use crate::protocol::types::Key;
 
 const MAGIC: &[u8] = b"quorate archive\n";
@@ -49,13 +50,22 @@ impl Header {
 
     /// Returns what must be assumed of transactions if a release before 0.9.0 has served or stored a page.
     pub(super) fn unrecorded_transactions(&self) -> Transactions {
-        if self.bucket["settings"]["mode"] == "linearizable" { Transactions::Unchecked } else { Transactions::None }
+        if self.is_linearizable() { Transactions::Unchecked } else { Transactions::None }
     }
+
+    pub(super) fn is_linearizable(&self) -> bool {
+        kind_of(&self.bucket) == Some(BucketKind::Linearizable)
+    }
+}
+
+/// Reads the kind from a bucket's description.
+fn kind_of(bucket: &serde_json::Value) -> Option<BucketKind> {
+    BucketKind::of_mode(bucket["settings"]["mode"].as_str()?)
 }
 
 /// Returns whether the dots of a bucket with this description are the times of its values, which a touch keeps.
 pub(super) fn has_timed_dots(bucket: &serde_json::Value) -> bool {
-    matches!(bucket["settings"]["mode"].as_str(), Some("siblings" | "lww"))
+    matches!(kind_of(bucket), Some(BucketKind::Siblings | BucketKind::LastWriteWins))
 }
 
 pub(super) fn append_row(rows: &mut Vec<u8>, change: Change, has_timed_dots: bool) {

@@ -6,7 +6,7 @@ use crate::cli::backup::Manifest;
 use crate::cli::backup::archive::{Chain, Header};
 use crate::cli::export_format::{ExportedSettings, IndexDefinitions};
 use crate::kv::admin::BucketDetails;
-use crate::protocol::ring::{BucketKind, DEFAULT_N};
+use crate::protocol::ring::{BucketKind, DEFAULT_N, Mode, Role};
 use crate::protocol::types::Bucket;
 
 /// The description of a bucket in each segment of its archive.
@@ -22,8 +22,8 @@ pub(super) struct Original {
     /// The random ID of the snapshot, or the name of the chain.
     pub(super) id: String,
     pub(super) kind: BucketKind,
-    pub(super) mode: String,
-    pub(super) role: String,
+    pub(super) mode: Mode,
+    pub(super) role: Role,
     pub(super) group_by: Option<String>,
     pub(super) is_configured: bool,
     pub(super) n: u8,
@@ -44,8 +44,8 @@ impl Original {
             cluster: manifest.layout.cluster().to_string(),
             id: manifest.snapshot.id.clone(),
             kind: settings.kind(),
-            mode: settings.mode_name().to_owned(),
-            role: settings.role.as_str().to_owned(),
+            mode: settings.mode,
+            role: settings.role,
             group_by: settings.delimiter().map(|delimiter| delimiter.to_string()),
             is_configured: settings.is_configured(),
             // During a change of replica counts, the layout has those that reads still used.
@@ -58,16 +58,22 @@ impl Original {
         }
     }
 
+    pub(super) const fn mode_name(&self) -> &'static str {
+        self.kind.mode_name(self.mode)
+    }
+
     /// Returns `None` if this release does not know the bucket's settings.
     pub(super) fn in_archive(chain: &Chain, header: &Header) -> Option<Self> {
         let ArchivedBucket { settings, indexes } = serde_json::from_value(header.bucket.clone()).ok()?;
+        let kind = settings.view.kind()?;
         Some(Self {
             bucket: chain.name.bucket.clone(),
             cluster: chain.name.cluster.clone(),
             id: chain.name.to_string(),
-            kind: settings.view.kind()?,
-            mode: settings.view.mode.clone(),
-            role: settings.view.role.clone(),
+            kind,
+            mode: if kind == BucketKind::LastWriteWins { Mode::Lww } else { Mode::Siblings },
+            // Only a store has the change feed that an archive follows.
+            role: Role::Store,
             group_by: settings.group_by.clone(),
             is_configured: true,
             n: settings.view.n,

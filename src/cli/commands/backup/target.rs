@@ -56,8 +56,8 @@ impl Target<'_> {
         {
             let setting =
                 |kind, mode| if kind == Some(BucketKind::Cache) { "role=cache".into() } else { format!("mode={mode}") };
-            let was = setting(Some(self.original.kind), &self.original.mode);
-            let is = setting(view.kind(), &view.mode);
+            let was = setting(Some(self.original.kind), self.original.mode_name());
+            let is = setting(view.kind(), view.mode.as_str());
             let text = format!("{source} has {was} in the backup, but {bucket} exists with {is}");
             let next = format!("restore --into another bucket, or first `quorate bucket delete {bucket}`");
             return Err(Failure::new(Exit::Condition, text, next));
@@ -159,7 +159,7 @@ impl Target<'_> {
         if recorded.is_none_or(|details| details.view.regions.is_empty()) {
             settings.remove("regions");
         }
-        settings.insert("mode".to_owned(), original.mode.as_str().into());
+        settings.insert("mode".to_owned(), original.mode_name().into());
         settings.insert("role".to_owned(), original.role.as_str().into());
         settings.extend(original.group_by.as_deref().map(|delimiter| ("group_by".to_owned(), delimiter.into())));
         settings

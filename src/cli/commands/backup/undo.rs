@@ -228,7 +228,8 @@ async fn check_target(target: &Target<'_>) -> Result<BucketView, Failure> {
     let Target { client, original, bucket } = target;
     let view = client.bucket(bucket, TIMEOUT).await.map_err(BackupError::Cluster)?;
     if view.kind() != Some(original.kind) {
-        let text = format!("the archive has {bucket} with mode={}, but this is mode={}", original.mode, view.mode);
+        let text =
+            format!("the archive has {bucket} with mode={}, but this is mode={}", original.mode_name(), view.mode);
         return Err(other_bucket_failure(text));
     }
 

@@ -23,7 +23,7 @@ use crate::cli::support::object_io::parse_bucket;
 use crate::cli::support::output::{Failure, Format, confirm, note, print, print_as, print_json, warn};
 use crate::client::Client;
 use crate::kv::admin::plans::quoted;
-use crate::kv::admin::{BucketDetails, BucketView, Precondition, PurgeOptions};
+use crate::kv::admin::{BucketDetails, BucketView, Precondition, PurgeOptions, Setting, SettingForm};
 use crate::kv::ensure::holds;
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::platform::env::{Deadline, Env};
@@ -40,36 +40,6 @@ const COMPLETION_WAIT: Duration = Duration::from_secs(2);
 
 /// Minimum timeout of `bucket list`, for which every member scans its index.
 const MIN_LIST_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Setting names accepted by `bucket set`.
-const SETTINGS: [&str; 26] = [
-    "n",
-    "regions.REGION",
-    "mode",
-    "group_by",
-    "role",
-    "r",
-    "w",
-    "blind_writes",
-    "sloppy",
-    "changes",
-    "ttl",
-    "max_value",
-    "max_siblings",
-    "max_object",
-    "max_rate",
-    "max_bytes",
-    "protected",
-    "only_listed_regions",
-    "origin",
-    "backing",
-    "stale_while_revalidate",
-    "stale_if_error",
-    "negative_ttl",
-    "ttl_jitter",
-    "origin_timeout",
-    "ignore_unreachable",
-];
 
 pub(super) async fn bucket(args: BucketArgs) -> Result<(), Failure> {
     match args.command {
@@ -287,12 +257,12 @@ fn apply_settings(before: &BucketDetails, settings: &[String]) -> Result<Value, 
         let (name, text) = setting
             .split_once('=')
             .ok_or_else(|| usage(format!("expected NAME=VALUE, such as n=5, got {setting:?}")))?;
-        let name = SETTINGS
-            .into_iter()
-            .find(|candidate| !candidate.contains('.') && parse::same_word(candidate, name))
-            .unwrap_or(name);
+        let setting = Setting::ALL.iter().find(|setting| parse::same_word(setting.name, name));
+        let setting = setting.filter(|setting| setting.form != SettingForm::Regions);
+        let name = setting.map_or(name, |setting| setting.name);
         let whole =
             |text: &str| text.parse::<u64>().map_err(|_| usage(format!("{name} must be a number, got {text:?}")));
+
         if let Some(region) = name.strip_prefix("regions.").filter(|region| !region.is_empty()) {
             let regions = document.entry("regions").or_insert_with(|| json!({}));
             let Some(regions) = regions.as_object_mut() else { continue };
@@ -303,31 +273,41 @@ fn apply_settings(before: &BucketDetails, settings: &[String]) -> Result<Value, 
             }
             continue;
         }
-        let value = match name {
-            _ if !SETTINGS.contains(&name) => {
-                return Err(usage(format!("unknown bucket setting {name:?}; valid settings: {}", SETTINGS.join(", "))));
-            }
-            // A node keeps these if they are omitted.
-            "changes" | "only_listed_regions" | "protected" if text == "default" => false.into(),
-            "max_rate" | "max_bytes" if text == "default" => 0.into(),
-            _ if text == "default" => {
-                document.remove(name);
-                continue;
-            }
-            "ttl_jitter" => whole(text.trim_end_matches('%'))?.into(),
-            "n" | "max_siblings" | "max_rate" => whole(text)?.into(),
-            "max_value" | "max_object" | "max_bytes" => match text.parse::<u64>() {
+
+        let unknown = || usage(format!("unknown bucket setting {name:?}; valid settings: {}", setting_names()));
+        let setting = setting.ok_or_else(unknown)?;
+        let value = match setting.form {
+            _ if text == "default" => setting.off(),
+            SettingForm::Percent => Some(whole(text.trim_end_matches('%'))?.into()),
+            SettingForm::Count => Some(whole(text)?.into()),
+            SettingForm::Size => Some(match text.parse::<u64>() {
                 Ok(bytes) => bytes.into(),
                 Err(_) => config::size(text).map_err(|error| usage(format!("{name} {error}")))?.into(),
-            },
-            "sloppy" | "changes" | "only_listed_regions" | "protected" | "ignore_unreachable" => {
-                parse::boolean(text).map_err(|error| usage(format!("{name} {error}")))?.into()
-            }
-            _ => text.into(),
+            }),
+            SettingForm::Switch => Some(parse::boolean(text).map_err(|error| usage(format!("{name} {error}")))?.into()),
+            SettingForm::Text | SettingForm::Regions => Some(text.into()),
         };
-        document.insert(name.to_owned(), value);
+        match value {
+            Some(value) => document.insert(name.to_owned(), value),
+            None => document.remove(name),
+        };
     }
     Ok(Value::Object(document))
+}
+
+/// Lists the names that `bucket set` accepts.
+fn setting_names() -> String {
+    let mut names = Vec::new();
+    for setting in Setting::ALL {
+        match setting.name {
+            "regions" => names.push("regions.REGION"),
+            "mode" => names.extend(["mode", "group_by"]),
+            "protected" => names.extend(["protected", "only_listed_regions"]),
+            "group_by" | "only_listed_regions" => {}
+            name => names.push(name),
+        }
+    }
+    names.join(", ")
 }
 
 #[cfg(test)]
@@ -356,16 +336,7 @@ mod tests {
     }
 
     pub(super) fn details(view: BucketView) -> BucketDetails {
-        BucketDetails {
-            view,
-            cache: None,
-            max_clock_drift: None,
-            changes: false,
-            only_listed_regions: false,
-            group_by: None,
-            placement: None,
-            guard_rails: Default::default(),
-        }
+        BucketDetails { view, ..BucketDetails::default() }
     }
 
     fn document(before: &BucketView, settings: &[&str]) -> Result<Value, String> {

@@ -3,11 +3,20 @@
 use std::collections::BTreeMap;
 
 use comfy_table::Cell;
+use serde_json::{Value, json};
 
 use crate::cli::support::output::{OutputStyle, micros, size, table};
-use crate::kv::admin::{BucketDetails, BucketList, BucketStatistics, BucketView, CacheView, Overlap, Placement};
+use crate::kv::admin::{
+    BucketDetails, BucketList, BucketStatistics, BucketView, Overlap, Placement, Setting, SettingForm,
+};
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::escape;
+
+/// The order of the lines of `bucket show`. Settings that no list names come last.
+const STORE_LINES: &str = "n regions mode r w blind_writes sloppy ttl max_value max_siblings max_object generation";
+const CACHE_LINES: &str = "role origin backing r w n regions ttl ttl_jitter negative_ttl stale_while_revalidate \
+    stale_if_error origin_timeout max_value generation";
+const OPTIONAL_LINES: &str = "group_by max_rate max_bytes changes only_listed_regions protected";
 
 fn counts(by_region: &BTreeMap<String, u8>) -> String {
     let each: Vec<String> = by_region.iter().map(|(region, n)| format!("{}={n}", escape::field(region))).collect();
@@ -91,17 +100,7 @@ fn format_exact_size(bytes: u64) -> String {
 
 pub(super) fn render_bucket(details: &BucketDetails, indexes: &[String]) -> String {
     let view = &details.view;
-    let mut lines = details.cache.as_ref().map_or_else(|| store_settings(view), |cache| cache_settings(view, cache));
-    lines.extend(details.group_by.clone().map(|delimiter| ("group_by", delimiter)));
-    let guard_rails = details.guard_rails;
-    lines.extend(guard_rails.max_rate.map(|rate| ("max_rate", rate.to_string())));
-    lines.extend(guard_rails.max_bytes.map(|bytes| ("max_bytes", format_exact_size(bytes))));
-    let switches = [
-        ("changes", details.changes),
-        ("only_listed_regions", details.only_listed_regions),
-        ("protected", guard_rails.protected),
-    ];
-    lines.extend(switches.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| (name, true.to_string())));
+    let mut lines = setting_lines(details);
     lines.extend(details.placement.iter().flat_map(|placement| placement_lines(view, placement)));
     lines.extend((!indexes.is_empty()).then(|| ("indexes", indexes.join(" "))));
     let has_backing = details.cache.as_ref().is_some_and(|cache| cache.backing.is_some());
@@ -148,42 +147,24 @@ pub(super) fn exclusion_note(before: &BucketDetails, after: &BucketDetails) -> O
     })
 }
 
-fn store_settings(view: &BucketView) -> Vec<(&'static str, String)> {
-    vec![
-        ("n", view.n.to_string()),
-        ("regions", counts(&view.regions)),
-        ("mode", view.mode.clone()),
-        ("r", view.r.clone()),
-        ("w", view.w.clone()),
-        ("blind_writes", view.blind_writes.clone()),
-        ("sloppy", view.sloppy.to_string()),
-        ("ttl", view.ttl.clone().unwrap_or_else(|| "never".to_owned())),
-        ("max_value", format_exact_size(view.max_value)),
-        ("max_siblings", view.max_siblings.to_string()),
-        ("max_object", format_exact_size(view.max_object)),
-        ("generation", view.generation.to_string()),
-    ]
-}
+/// Formats the settings that the bucket has, as `bucket set` accepts them.
+fn setting_lines(details: &BucketDetails) -> Vec<(&'static str, String)> {
+    let listed = |lines: &'static str| lines.split(' ');
+    let is_listed =
+        |name: &&str| [STORE_LINES, CACHE_LINES, OPTIONAL_LINES].into_iter().flat_map(listed).any(|it| it == *name);
+    let others = Setting::ALL.iter().map(|setting| setting.name).filter(|name| !is_listed(name));
+    let first = if details.cache.is_some() { CACHE_LINES } else { STORE_LINES };
 
-fn cache_settings(view: &BucketView, cache: &CacheView) -> Vec<(&'static str, String)> {
-    let mut lines = vec![("role", view.role.clone())];
-    lines.extend(cache.origin.clone().map(|origin| ("origin", origin)));
-    lines.extend(cache.backing.clone().map(|backing| ("backing", backing)));
-    lines.extend([
-        ("r", view.r.clone()),
-        ("w", view.w.clone()),
-        ("n", view.n.to_string()),
-        ("regions", counts(&view.regions)),
-        ("ttl", view.ttl.clone().unwrap_or_default()),
-        ("ttl_jitter", format!("{}%", cache.ttl_jitter)),
-        ("negative_ttl", cache.negative_ttl.clone()),
-        ("stale_while_revalidate", cache.stale_while_revalidate.clone()),
-        ("stale_if_error", cache.stale_if_error.clone()),
-        ("origin_timeout", cache.origin_timeout.clone()),
-        ("max_value", format_exact_size(view.max_value)),
-        ("generation", view.generation.to_string()),
-    ]);
-    lines
+    let fields = json!(details);
+    let format = |name: &str| match (fields.get(name)?, Setting::named(name).map(|setting| setting.form)) {
+        (Value::Null, _) => (name == "ttl").then(|| "never".to_owned()),
+        (Value::String(text), _) => Some(text.clone()),
+        (_, Some(SettingForm::Regions)) => Some(counts(&details.view.regions)),
+        (bytes, Some(SettingForm::Size)) => bytes.as_u64().map(format_exact_size),
+        (percent, Some(SettingForm::Percent)) => Some(format!("{percent}%")),
+        (value, _) => Some(value.to_string()),
+    };
+    listed(first).chain(listed(OPTIONAL_LINES)).chain(others).filter_map(|name| Some((name, format(name)?))).collect()
 }
 
 /// Aligns settings in two columns, and marks the unset ones with `inherited`.

@@ -19,6 +19,7 @@ use crate::cli::lab::spec::{
 use crate::cli::lab::stats::Proportion;
 use crate::cli::support::output::Failure;
 use crate::kv::admin::BucketView;
+use crate::protocol::ring::BucketKind;
 
 /// The most nodes that are simulated in one region. With more, only slightly more requests would be forwarded.
 const MAX_REGION_NODES: usize = 16;
@@ -282,7 +283,7 @@ fn kind_of(view: &BucketView) -> Result<Kind, Failure> {
     };
 
     match view.mode.parse() {
-        _ if view.role == "cache" => refuse("a cache reads one copy in its own region"),
+        _ if view.kind() == Some(BucketKind::Cache) => refuse("a cache reads one copy in its own region"),
         Ok(Kind::Siblings) if view.blind_writes == "overwrite" => Ok(Kind::Overwrite),
         Ok(kind) => Ok(kind),
         Err(_) => refuse("a linearizable bucket always uses a majority, and no read is stale"),

@@ -74,17 +74,19 @@ fn layout_round_trips() {
 
 #[test]
 fn only_a_layout_with_a_linearizable_bucket_has_format_2() {
-    use crate::protocol::ring::settings::buckets::{BucketLayoutSpec, delete, set, set_with_kind};
-    use crate::protocol::ring::{BucketKind, Mode, Role};
+    use crate::protocol::ring::BucketKind;
+    use crate::protocol::ring::settings::buckets::{delete, set};
     let bucket = crate::protocol::types::Bucket::new("locks").unwrap();
-    let spec = BucketLayoutSpec { n: 1, n_in_region: Vec::new(), mode: Mode::Siblings, role: Role::Store };
-    let created = set_with_kind(&two_regions(), &bucket, &spec, BucketKind::Linearizable, None).unwrap().unwrap();
+    let spec = BucketSettings { n: 1, ..BucketSettings::default() };
+    let mut linearizable = spec.clone();
+    linearizable.set_kind_code(BucketKind::Linearizable);
+    let created = set(&two_regions(), &bucket, &linearizable).unwrap().unwrap();
     let encoded = created.encode();
     let settings = created.settings(&bucket);
     assert_eq!((encoded[0], settings.id, settings.generation), (2, 0x0100_0000_0000_0002, 1));
     assert_eq!(Layout::decode(&encoded).unwrap().settings(&bucket).kind(), BucketKind::Linearizable);
     assert!(Layout::decode(&[&[1], &encoded[1..]].concat()).is_err());
-    assert!(set_with_kind(&created, &bucket, &spec, BucketKind::Siblings, None).is_err(), "the mode is fixed");
+    assert!(set(&created, &bucket, &spec).is_err(), "the mode is fixed");
 
     let recreated = set(&delete(&created, &bucket).unwrap(), &bucket, &spec).unwrap().unwrap();
     assert_eq!(recreated.encode()[0], 1);

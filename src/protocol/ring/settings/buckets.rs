@@ -17,7 +17,7 @@
 use thiserror::Error;
 
 use super::bucket_id::{BucketId, KindCode};
-use crate::protocol::ring::{BucketKind, BucketSettings, Layout, LayoutError, Mode, Role};
+use crate::protocol::ring::{BucketKind, BucketSettings, Layout, LayoutError};
 use crate::protocol::types::Bucket;
 
 /// Maximum number of configured buckets.
@@ -80,19 +80,6 @@ impl Layout {
         let [high, low, ..] = *hasher.finalize().as_bytes();
         u16::from_be_bytes([high, low]) | 1 << 15
     }
-}
-
-/// Requested values for the bucket settings that are stored in the layout.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BucketLayoutSpec {
-    /// Replicas in every region that `n_in_region` does not name.
-    pub n: u8,
-    /// Replicas by region; 0 keeps the bucket out of a region.
-    pub n_in_region: Vec<(String, u8)>,
-    /// How concurrent writes are resolved.
-    pub mode: Mode,
-    /// Whether the bucket is a primary store or a cache.
-    pub role: Role,
 }
 
 /// Error from creating, changing or deleting a bucket.
@@ -161,43 +148,10 @@ pub enum BucketError {
     NoLayout(#[from] LayoutError),
 }
 
-impl Mode {
-    /// Returns the mode's name as used in settings.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Siblings => "siblings",
-            Self::Lww => "lww",
-        }
-    }
-}
-
-impl Role {
-    /// Returns the role's name as used in settings.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Store => "store",
-            Self::Cache => "cache",
-        }
-    }
-}
-
-/// Builds the successor layout that applies `wanted` to `bucket`. Returns `None` if nothing would change.
-pub fn set(newest: &Layout, bucket: &Bucket, wanted: &BucketLayoutSpec) -> Result<Option<Layout>, BucketError> {
-    let keeps_kind = newest.settings(bucket).has_kind_code() && wanted.mode == Mode::Siblings;
-    let kind = if keeps_kind { newest.settings(bucket).kind() } else { BucketKind::of(wanted.role, wanted.mode) };
-    set_with_kind(newest, bucket, wanted, kind, None)
-}
-
-/// Like [`set`], for a bucket of any kind. `changes` enables or disables its change feed.
-pub(crate) fn set_with_kind(
-    newest: &Layout,
-    bucket: &Bucket,
-    wanted: &BucketLayoutSpec,
-    kind: BucketKind,
-    changes: Option<bool>,
-) -> Result<Option<Layout>, BucketError> {
+/// Builds the successor layout in which `bucket` has the replica counts, kind and feed of `wanted`. The layout assigns
+/// the ID and the generation. Returns `None` if nothing would change.
+pub fn set(newest: &Layout, bucket: &Bucket, wanted: &BucketSettings) -> Result<Option<Layout>, BucketError> {
+    let kind = wanted.kind();
     let before = newest.settings(bucket);
     let n_in_region = validate_replica_counts(newest, before, wanted)?;
     if before.is_configured() {
@@ -215,7 +169,7 @@ pub(crate) fn set_with_kind(
     let generation = if starts_generation { before.next_generation(before.delimiter()) } else { before.generation };
     let mut after = BucketSettings { id, generation, mode: wanted.mode, role: wanted.role, ..before.clone() };
     after.set_replica_counts(wanted.n, n_in_region);
-    after.set_changes(changes.unwrap_or(before.feed().is_some()));
+    after.set_changes(wanted.feed().is_some());
     if *before == after { Ok(None) } else { successor_with_bucket(newest, bucket, after).map(Some) }
 }
 
@@ -255,7 +209,7 @@ fn placeholder_id(newest: &Layout, was_empty: bool) -> u64 {
 fn validate_replica_counts(
     newest: &Layout,
     now: &BucketSettings,
-    wanted: &BucketLayoutSpec,
+    wanted: &BucketSettings,
 ) -> Result<Vec<(String, u8)>, BucketError> {
     let most = newest.spec().replicas_max;
     let number = |what: &str, least: u8, got: u8| {

@@ -72,13 +72,13 @@ pub(in crate::protocol::ring) fn has_nothing_to_move(older: &Layout, newer: &Lay
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::super::buckets::{BucketLayoutSpec, delete, purge, set};
+    use super::super::buckets::{delete, purge, set};
     use super::*;
     use crate::protocol::ring::changes::change::{SuccessorKind, abort, classify_successor};
     use crate::protocol::ring::changes::movers::Movers;
     use crate::protocol::ring::changes::sync::FinishedTransfers;
     use crate::protocol::ring::planning::planner;
-    use crate::protocol::ring::{Chain, ChainView, Grid, Member, Mode, Role, Trackers};
+    use crate::protocol::ring::{Chain, ChainView, Grid, Member, Mode, Trackers};
     use crate::protocol::types::{NodeId, StoreId};
 
     fn members(regions: &[&str]) -> Vec<Member> {
@@ -102,7 +102,7 @@ mod tests {
 
     fn with_counts(layout: &Layout, bucket: &Bucket, n: u8, region: (&str, u8)) -> Layout {
         let n_in_region = vec![(region.0.to_owned(), region.1)];
-        let wanted = BucketLayoutSpec { n, n_in_region, mode: Mode::Siblings, role: Role::Store };
+        let wanted = BucketSettings { n, n_in_region, ..BucketSettings::default() };
         set(layout, bucket, &wanted).unwrap().unwrap()
     }
 
@@ -134,7 +134,7 @@ mod tests {
         let unmarked = delete(&single, &bucket).unwrap();
         let deleted = mark_empty(&unmarked, &bucket).unwrap();
         assert_eq!(movers(&single, &unmarked), 6);
-        let wanted = BucketLayoutSpec { n: 3, n_in_region: Vec::new(), mode: Mode::Lww, role: Role::Store };
+        let wanted = BucketSettings { n: 3, mode: Mode::Lww, ..BucketSettings::default() };
         assert_eq!(movers(&single, &set(&deleted, &bucket, &wanted).unwrap().unwrap()), 0);
         assert_eq!(movers(&single, &purge(&deleted, &bucket).unwrap()), 0);
         assert_eq!(movers(&deleted, &with_counts(&deleted, &bucket, 2, ("us", 2))), 6);

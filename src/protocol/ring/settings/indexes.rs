@@ -116,9 +116,9 @@ mod tests {
     use crate::protocol::ring::changes::chain::tests::founded;
     use crate::protocol::ring::changes::change;
     use crate::protocol::ring::changes::restored::restored;
-    use crate::protocol::ring::settings::buckets::{BucketLayoutSpec, delete, purge, set};
+    use crate::protocol::ring::settings::buckets::{delete, purge, set};
     use crate::protocol::ring::trailer::tests::admitting;
-    use crate::protocol::ring::{Mode, Release, Role};
+    use crate::protocol::ring::{BucketSettings, Mode, Release};
 
     fn bucket() -> Bucket {
         Bucket::new("b").unwrap()
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn purge_renews_an_index_and_delete_removes_it() {
         let indexed = with_index(founded(&[1, 2, 3]).newest());
-        let wanted = BucketLayoutSpec { n: 3, n_in_region: Vec::new(), mode: Mode::Lww, role: Role::Store };
+        let wanted = BucketSettings { n: 3, mode: Mode::Lww, ..BucketSettings::default() };
         let configured = set(&indexed, &bucket(), &wanted).unwrap().unwrap();
         assert_eq!(configured.indexes(), indexed.indexes());
         assert_ne!(purge(&configured, &bucket()).unwrap().indexes()[0].id, indexed.indexes()[0].id);

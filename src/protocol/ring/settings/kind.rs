@@ -9,6 +9,7 @@ use super::bucket_id::KindCode;
 use crate::protocol::causality::MergeRules;
 use crate::protocol::causality::mergeable::DataType;
 use crate::protocol::ring::{BucketSettings, Mode, Role};
+use crate::protocol::types::parse;
 
 /// A bucket's content type and conflict rule, which are fixed when the bucket is configured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,7 +26,46 @@ pub(crate) enum BucketKind {
     Mergeable(DataType),
 }
 
+impl Mode {
+    /// Returns the mode's name as used in settings.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Siblings => "siblings",
+            Self::Lww => "lww",
+        }
+    }
+}
+
+impl Role {
+    pub(crate) const NAMES: [(&str, Self); 2] = [("store", Self::Store), ("cache", Self::Cache)];
+
+    /// Returns the role's name as used in settings.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Store => "store",
+            Self::Cache => "cache",
+        }
+    }
+}
+
 impl BucketKind {
+    /// The kinds of stores, by their `mode` setting.
+    pub(crate) const MODES: [(&str, Self); 6] = [
+        ("siblings", Self::Siblings),
+        ("lww", Self::LastWriteWins),
+        ("linearizable", Self::Linearizable),
+        ("counter", Self::Mergeable(DataType::Counter)),
+        ("set", Self::Mergeable(DataType::Set)),
+        ("map", Self::Mergeable(DataType::Map)),
+    ];
+
+    /// Returns the kind of a store with this `mode`, or `None` if only a newer release knows it.
+    pub(crate) fn of_mode(mode: &str) -> Option<Self> {
+        parse::one_of(mode, &Self::MODES).ok()
+    }
+
     pub(crate) const fn of(role: Role, mode: Mode) -> Self {
         match (role, mode) {
             (Role::Store, Mode::Siblings) => Self::Siblings,
@@ -41,6 +81,14 @@ impl BucketKind {
             Self::Linearizable => Some("linearizable"),
             Self::Mergeable(data_type) => Some(data_type.name()),
             Self::Siblings | Self::LastWriteWins | Self::Cache => None,
+        }
+    }
+
+    /// Returns the `mode` setting of a bucket of this kind. A cache can have either `mode`.
+    pub(crate) const fn mode_name(self, mode: Mode) -> &'static str {
+        match self.special_mode() {
+            Some(name) => name,
+            None => mode.as_str(),
         }
     }
 
@@ -85,21 +133,13 @@ impl BucketSettings {
 
     /// Returns the `mode` setting.
     pub(crate) const fn mode_name(&self) -> &'static str {
-        match self.kind().special_mode() {
-            Some(mode) => mode,
-            None => self.mode.as_str(),
-        }
-    }
-
-    /// Returns whether the ID holds a kind, which releases before 0.3.0 would mistake for an ordinary bucket.
-    pub(super) fn has_kind_code(&self) -> bool {
-        self.decoded_id().kind != KindCode::NONE
+        self.kind().mode_name(self.mode)
     }
 
     /// Returns whether releases before 0.3.0 would misread the ID.
     pub(in crate::protocol::ring) fn needs_format_2(&self) -> bool {
         let id = self.decoded_id();
-        self.has_kind_code() || id != id.without_feed()
+        id.kind != KindCode::NONE || id != id.without_feed()
     }
 
     /// Returns whether this release knows the bucket's kind.

@@ -3,8 +3,8 @@ use crate::protocol::ring::changes::chain::tests::{founded, members, store};
 use crate::protocol::ring::changes::change::{SuccessorKind, abort, classify_successor, follow_up};
 use crate::protocol::ring::changes::restored::restored;
 use crate::protocol::ring::planning::planner;
-use crate::protocol::ring::settings::buckets::{BucketLayoutSpec, set};
-use crate::protocol::ring::{Chain, Mode, Role, Trackers};
+use crate::protocol::ring::settings::buckets::set;
+use crate::protocol::ring::{BucketSettings, Chain, Mode, Trackers};
 use crate::protocol::types::Bucket;
 
 /// Returns a cluster of three that admits `joiners` in `region`.
@@ -46,7 +46,7 @@ fn layout_of_a_later_release_is_rejected() {
 #[test]
 fn joiner_votes_only_after_its_partitions_are_complete() {
     let mut chain = admitting(&[4, 5, 6], None);
-    let wanted = BucketLayoutSpec { n: 3, n_in_region: Vec::new(), mode: Mode::Lww, role: Role::Store };
+    let wanted = BucketSettings { n: 3, mode: Mode::Lww, ..BucketSettings::default() };
     let with_bucket = set(chain.newest(), &Bucket::new("a").unwrap(), &wanted).unwrap().unwrap();
     assert_eq!(classify_successor(&chain, false, &with_bucket), Ok(SuccessorKind::Change));
     chain.push(with_bucket).unwrap();

@@ -4,8 +4,8 @@ use super::*;
 use crate::protocol::ring::changes::chain::tests::{changed, founded, members, store};
 use crate::protocol::ring::changes::operations::progress::{LayoutChangeStage, stage, steps};
 use crate::protocol::ring::changes::operations::report::PartitionMoves;
-use crate::protocol::ring::settings::buckets::{BucketLayoutSpec, set};
-use crate::protocol::ring::{Chain, ChainError, Mode, Role, Tracker, Trackers};
+use crate::protocol::ring::settings::buckets::set;
+use crate::protocol::ring::{BucketSettings, Chain, ChainError, Tracker, Trackers};
 use crate::protocol::types::Bucket;
 
 /// Mutable planning inputs of one node.
@@ -216,7 +216,7 @@ fn last_region_of_a_bucket_cannot_leave() {
     fixture.chain.drop_before(2);
     let orders = Bucket::new("orders").unwrap();
     let n_in_region = vec![("us".to_owned(), 0)];
-    let wanted = BucketLayoutSpec { n: 3, n_in_region, mode: Mode::Siblings, role: Role::Store };
+    let wanted = BucketSettings { n: 3, n_in_region, ..BucketSettings::default() };
     fixture.chain.push(set(fixture.chain.newest(), &orders, &wanted).unwrap().unwrap()).unwrap();
     fixture.chain.drop_before(3);
     let first = "the data in orders would be lost, because no remaining region has a replica; add one first, for example \

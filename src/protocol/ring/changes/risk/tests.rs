@@ -3,8 +3,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::protocol::ring::changes::chain::tests::{chain, founded, store};
 use crate::protocol::ring::changes::change::skip;
-use crate::protocol::ring::settings::buckets::{BucketLayoutSpec, set};
-use crate::protocol::ring::{Mode, Role};
+use crate::protocol::ring::settings::buckets::set;
+use crate::protocol::ring::{BucketSettings, Role};
 
 fn stores(numbers: &[u128]) -> BTreeSet<StoreId> {
     numbers.iter().map(|number| store(*number)).collect()
@@ -31,7 +31,7 @@ fn single_replica_is_a_risk_for_a_store_but_not_for_a_cache() {
     let mut chain = founded(&[1, 2, 3]);
     // The cache sorts first, so it must not stand for the store either.
     for (name, role, expected) in [("a", Role::Cache, None), ("b", Role::Store, Some("b"))] {
-        let wanted = BucketLayoutSpec { n: 1, n_in_region: Vec::new(), mode: Mode::Siblings, role };
+        let wanted = BucketSettings { n: 1, role, ..BucketSettings::default() };
         let layout = set(chain.newest(), &Bucket::new(name).unwrap(), &wanted).unwrap().unwrap();
         chain.push(layout.clone()).unwrap();
         chain.drop_before(layout.version());

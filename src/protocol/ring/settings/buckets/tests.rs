@@ -6,14 +6,14 @@ use crate::protocol::ring::changes::change::{SuccessorKind, abort, classify_succ
 use crate::protocol::ring::changes::operations::{BucketChange, bucket_changes, owners_change};
 use crate::protocol::ring::layout::tests::member;
 use crate::protocol::ring::planning::planner;
-use crate::protocol::ring::{Chain, Grid};
+use crate::protocol::ring::{Chain, Grid, Mode, Role};
 
 fn name(text: &str) -> Bucket {
     Bucket::new(text).unwrap()
 }
 
-fn wanted(n: u8) -> BucketLayoutSpec {
-    BucketLayoutSpec { n, n_in_region: Vec::new(), mode: Mode::Siblings, role: Role::Store }
+fn wanted(n: u8) -> BucketSettings {
+    BucketSettings { n, ..BucketSettings::default() }
 }
 
 fn created(chain: &Chain, bucket: &str, n: u8) -> Layout {
@@ -41,7 +41,7 @@ fn bucket_can_be_created_changed_purged_deleted_and_recreated() {
     assert!(gone.is_placeholder() && !gone.is_configured());
     assert_eq!(delete(chain.newest(), &b), Err(BucketError::NotConfigured(b.clone())));
 
-    let lww = BucketLayoutSpec { mode: Mode::Lww, ..wanted(3) };
+    let lww = BucketSettings { mode: Mode::Lww, ..wanted(3) };
     chain.push(set(chain.newest(), &b, &lww).unwrap().unwrap()).unwrap();
     let recreated = chain.newest().settings(&b);
     assert_eq!(
@@ -66,8 +66,7 @@ fn bucket_changes_are_reported_by_name() {
     let n = |from: &str, to: &str| b(BucketChange::Replicas { from: from.into(), to: to.into() });
     let (changes, layout) = classify(created(&first, "b", 5));
     assert_eq!(changes, [b(BucketChange::Configured), n("3", "5")]);
-    let by_region =
-        BucketLayoutSpec { n_in_region: vec![(layout.regions().next().unwrap().to_owned(), 1)], ..wanted(2) };
+    let by_region = BucketSettings { n_in_region: vec![(layout.regions().next().unwrap().to_owned(), 1)], ..wanted(2) };
     let (changes, layout) = classify(set(&layout, &name("b"), &by_region).unwrap().unwrap());
     let region = layout.regions().next().unwrap();
     assert_eq!(changes, [n("5", &format!("2 ({region} 1)"))]);
@@ -99,11 +98,11 @@ fn invalid_bucket_settings_give_actionable_errors() {
     let region = |number, region| member(number, region, "", 1);
     let members = vec![region(1, "eu"), region(2, "eu"), region(3, "us")];
     let layout = planner::initial_layout("test", Grid::new(4).unwrap(), 5, BucketSettings::default(), members).unwrap();
-    let assert_error = |wanted: BucketLayoutSpec, reason: &str| {
+    let assert_error = |wanted: BucketSettings, reason: &str| {
         let error = set(&layout, &name("b"), &wanted).expect_err(reason).to_string();
         assert!(error.contains(reason), "{error:?} does not say {reason:?}");
     };
-    let regions = |counts: &[(&str, u8)]| BucketLayoutSpec {
+    let regions = |counts: &[(&str, u8)]| BucketSettings {
         n_in_region: counts.iter().map(|(region, n)| ((*region).to_owned(), *n)).collect(),
         ..wanted(3)
     };
@@ -118,7 +117,7 @@ fn invalid_bucket_settings_give_actionable_errors() {
     assert_eq!(right.settings(&name("b")).replicas_in(&right), 1);
 
     let other =
-        |mode, role| set(&right, &name("b"), &BucketLayoutSpec { mode, role, ..wanted(3) }).unwrap_err().to_string();
+        |mode, role| set(&right, &name("b"), &BucketSettings { mode, role, ..wanted(3) }).unwrap_err().to_string();
     assert!(other(Mode::Lww, Role::Store).contains("mode is fixed when a bucket is created, and b is siblings"));
     assert!(other(Mode::Siblings, Role::Cache).contains("role is fixed when a bucket is created, and b is a store"));
 }
@@ -267,7 +266,7 @@ proptest! {
             let next = match step {
                 Step::Set(n, lww) => {
                     let mode = if lww { Mode::Lww } else { Mode::Siblings };
-                    set(&newest, bucket, &BucketLayoutSpec { mode, ..wanted(n) }).ok().flatten()
+                    set(&newest, bucket, &BucketSettings { mode, ..wanted(n) }).ok().flatten()
                 }
                 Step::Purge => Some(purge(&newest, bucket).unwrap()),
                 Step::Delete => delete(&newest, bucket).ok(),
@@ -302,8 +301,10 @@ proptest! {
 #[test]
 fn only_a_bucket_with_transactions_needs_format_3_and_it_keeps_its_feed() {
     let b = name("b");
-    let created = set_with_kind(founded(&[1, 2, 3]).newest(), &b, &wanted(2), BucketKind::Linearizable, Some(true));
-    let before = created.unwrap().unwrap();
+    let mut with_feed = wanted(2);
+    with_feed.set_kind_code(BucketKind::Linearizable);
+    with_feed.set_changes(true);
+    let before = set(founded(&[1, 2, 3]).newest(), &b, &with_feed).unwrap().unwrap();
     let after = crate::protocol::ring::settings::transactions::enable(&before, &b).unwrap().unwrap();
     assert_eq!((before.encode()[0], after.encode()[0]), (2, 3));
     assert_eq!(Layout::decode(&after.encode()).as_ref(), Ok(&after));

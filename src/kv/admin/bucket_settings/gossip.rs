@@ -1,5 +1,5 @@
-//! Gossiped bucket settings: consistency levels, limits and `blind_writes`. Quorums overlap without them, so they are
-//! merged by last-writer-wins and need no consensus.
+//! The versions of bucket policies. Quorums overlap without a policy, so versions merge by last-writer-wins and need no
+//! consensus.
 //!
 //! Versions are ordered by bucket ID (a re-created bucket has a higher one), timestamp, author and encoded bytes. The
 //! order is total, so the result does not depend on delivery order. The author's encoding is kept as is, so fields from
@@ -8,17 +8,12 @@
 //! The table holds at most as many buckets as a layout can, with [`VALUES_MAX`] bytes each. Anything more is ignored.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
-use super::BucketSpec;
-use super::GuardRails;
-use super::cache_settings::CacheSettings;
-use super::guard_rails::GossipedGuardRails;
-use crate::kv::millis;
-use crate::protocol::causality::BlindWrites;
+use super::{BucketPolicy, BucketSpec};
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::Layout;
 use crate::protocol::ring::buckets::BUCKETS_MAX;
@@ -27,102 +22,53 @@ use crate::protocol::types::{Bucket, NodeId, Stamp};
 /// Maximum encoded size of one bucket's settings, in bytes.
 pub(crate) const VALUES_MAX: usize = 1024;
 
-/// A bucket's overrides of the cluster defaults. `None` means the default applies.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct BucketValues {
-    /// Default read consistency level.
-    pub r: Option<Level>,
-    /// Default write consistency level.
-    pub w: Option<Level>,
-    /// Policy for writes without a context.
-    pub blind_writes: Option<BlindWrites>,
-    /// Default time to live.
-    pub ttl: Option<Duration>,
-    /// Maximum value size in bytes.
-    pub max_value: Option<u64>,
-    /// Maximum number of siblings, enforced on client writes only.
-    pub max_siblings: Option<u32>,
-    /// Maximum object size in bytes, enforced on client writes only.
-    pub max_object: Option<u64>,
-    /// Whether requests use a sloppy quorum by default.
-    pub sloppy: Option<bool>,
+/// The gossiped form of the guard rails, which ends the encoding of a policy. The other settings own tags 1 to 31.
+///
+/// Each merges by its own timestamp, so that a concurrent request that omits it cannot remove it.
+#[derive(Clone, Copy, PartialEq, Message)]
+struct StampedGuardRails {
+    #[prost(message, optional, tag = "32")]
+    max_rate: Option<Stamped>,
+    #[prost(message, optional, tag = "33")]
+    max_bytes: Option<Stamped>,
+    #[prost(message, optional, tag = "34")]
+    protected: Option<Stamped>,
 }
 
-/// Protobuf encoding of [`BucketValues`]. Never reuse a tag number. Tags 16 to 31 belong to [`CacheSettings`], and the
-/// later ones to [`GuardRails`].
-#[derive(Clone, PartialEq, Eq, Message)]
-struct Encoded {
-    #[prost(string, optional, tag = "1")]
-    r: Option<String>,
-    #[prost(string, optional, tag = "2")]
-    w: Option<String>,
-    #[prost(string, optional, tag = "3")]
-    blind_writes: Option<String>,
-    #[prost(uint64, optional, tag = "4")]
-    max_value: Option<u64>,
-    #[prost(uint32, optional, tag = "5")]
-    max_siblings: Option<u32>,
-    #[prost(uint64, optional, tag = "6")]
-    max_object: Option<u64>,
-    /// In milliseconds.
-    #[prost(uint64, optional, tag = "7")]
-    ttl: Option<u64>,
-    #[prost(bool, optional, tag = "8")]
-    sloppy: Option<bool>,
+/// A value from the latest request that named the setting. Zero removes the setting.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
+struct Stamped {
+    #[prost(uint64, tag = "1")]
+    stamp: u64,
+    #[prost(uint64, tag = "2")]
+    value: u64,
 }
 
-/// Names of the policies for writes without a context.
-pub(crate) const BLIND_WRITES: [(&str, BlindWrites); 3] =
-    [("sibling", BlindWrites::Sibling), ("reject", BlindWrites::Reject), ("overwrite", BlindWrites::Overwrite)];
-
-/// Returns the name of a blind-write policy.
-#[must_use]
-pub(crate) fn blind_writes_name(blind: BlindWrites) -> &'static str {
-    BLIND_WRITES.into_iter().find(|(_, candidate)| *candidate == blind).map_or("sibling", |(word, _)| word)
-}
-
-/// Parses the name of a blind-write policy.
-#[must_use]
-pub(crate) fn parse_blind_writes(text: &str) -> Option<BlindWrites> {
-    BLIND_WRITES.into_iter().find(|(word, _)| *word == text).map(|(_, blind)| blind)
-}
-
-impl BucketValues {
-    /// Returns the default levels (`r`, `w`) that need more than `replicas` replicas. Requests relying on them would be
-    /// rejected.
-    #[must_use]
-    pub(crate) fn unsatisfiable_levels(&self, replicas: usize) -> Vec<(&'static str, Level)> {
-        let own = [("r", self.r), ("w", self.w)].into_iter().filter_map(|(name, level)| Some((name, level?)));
-        own.filter(|(_, level)| level.number().is_some_and(|count| count > replicas)).collect()
-    }
-
-    fn encode(&self) -> Bytes {
-        let encoded = Encoded {
-            r: self.r.map(|level| level.to_string()),
-            w: self.w.map(|level| level.to_string()),
-            blind_writes: self.blind_writes.map(|blind| blind_writes_name(blind).to_owned()),
-            max_value: self.max_value,
-            max_siblings: self.max_siblings,
-            max_object: self.max_object,
-            ttl: self.ttl.map(millis),
-            sloppy: self.sloppy,
-        };
-        encoded.encode_to_vec().into()
-    }
-
-    /// Decodes the settings, treating anything unrecognised as unset.
-    fn decode(bytes: &Bytes) -> Self {
-        let Ok(encoded) = Encoded::decode(bytes.clone()) else { return Self::default() };
-        let level = |text: Option<String>| text?.parse().ok();
+impl StampedGuardRails {
+    fn of_request(spec: &BucketSpec, Stamp(stamp): Stamp) -> Self {
+        let stamped = |value: Option<u64>| value.map(|value| Stamped { stamp, value });
         Self {
-            r: level(encoded.r).filter(|level| *level != Level::Any),
-            w: level(encoded.w),
-            blind_writes: encoded.blind_writes.as_deref().and_then(parse_blind_writes),
-            max_value: encoded.max_value,
-            max_siblings: encoded.max_siblings,
-            max_object: encoded.max_object,
-            ttl: encoded.ttl.map(Duration::from_millis),
-            sloppy: encoded.sloppy,
+            max_rate: stamped(spec.max_rate),
+            max_bytes: stamped(spec.max_bytes),
+            protected: stamped(spec.protected.map(u64::from)),
+        }
+    }
+
+    fn join(self, other: Self) -> Self {
+        Self {
+            max_rate: self.max_rate.max(other.max_rate),
+            max_bytes: self.max_bytes.max(other.max_bytes),
+            protected: self.protected.max(other.protected),
+        }
+    }
+
+    fn add_to(self, policy: BucketPolicy) -> BucketPolicy {
+        let value = |setting: Option<Stamped>| setting.map(|setting| setting.value).filter(|value| *value > 0);
+        BucketPolicy {
+            max_rate: value(self.max_rate),
+            max_bytes: value(self.max_bytes),
+            protected: value(self.protected).is_some(),
+            ..policy
         }
     }
 }
@@ -138,35 +84,27 @@ pub(crate) struct GossipedSettings {
 }
 
 impl GossipedSettings {
-    /// Creates a version written by `author` at `stamp`.
+    /// Creates a version written by `author` at `stamp`. It has only the guard rails that `request` names, so that a merge
+    /// keeps the others.
     #[must_use]
-    pub(crate) fn new(id: u64, stamp: Stamp, author: NodeId, values: &BucketValues) -> Self {
-        Self { id, stamp, author, encoded: values.encode() }
+    pub(crate) fn new(id: u64, stamp: Stamp, author: NodeId, policy: &BucketPolicy, request: &BucketSpec) -> Self {
+        Self { id, stamp, author, encoded: policy.encode().into() }
+            .append(StampedGuardRails::of_request(request, stamp))
     }
 
-    /// Adds the settings of a cache bucket.
-    pub(crate) fn with_cache(self, cache: Option<&CacheSettings>) -> Self {
-        let appended = cache.map(Message::encode_to_vec).unwrap_or_default();
-        Self { encoded: [&self.encoded[..], &appended].concat().into(), ..self }
+    /// Returns whether a later version with these settings would leave the policy as it is.
+    pub(crate) fn is_repeated_by(&self, policy: &BucketPolicy, request: &BucketSpec) -> bool {
+        let later = Self::new(self.id, Stamp(u64::MAX), self.author, policy, request);
+        self.join(&later).policy() == self.policy()
     }
 
-    /// Adds the guard rails that a request names. They must come last.
-    pub(crate) fn with_guard_rails(self, spec: Option<&BucketSpec>) -> Self {
-        let named = spec.map(|spec| GossipedGuardRails::of_request(spec, self.stamp)).unwrap_or_default();
-        self.append(named)
-    }
-
-    pub(crate) fn guard_rails(&self) -> GuardRails {
-        self.split().1.values()
-    }
-
-    fn append(self, guard_rails: GossipedGuardRails) -> Self {
+    fn append(self, guard_rails: StampedGuardRails) -> Self {
         Self { encoded: [&self.encoded[..], &guard_rails.encode_to_vec()].concat().into(), ..self }
     }
 
     /// Separates the guard rails from the other settings.
-    fn split(&self) -> (Self, GossipedGuardRails) {
-        let guard_rails = GossipedGuardRails::decode(self.encoded.clone()).unwrap_or_default();
+    fn split(&self) -> (Self, StampedGuardRails) {
+        let guard_rails = StampedGuardRails::decode(self.encoded.clone()).unwrap_or_default();
         let others = self.encoded.strip_suffix(&guard_rails.encode_to_vec()[..]).unwrap_or(&self.encoded);
         (Self { encoded: self.encoded.slice_ref(others), ..self.clone() }, guard_rails)
     }
@@ -181,11 +119,6 @@ impl GossipedSettings {
         own.max(other).append(own_rails.join(other_rails))
     }
 
-    /// Decodes the settings of a cache bucket, if there are any.
-    pub(crate) fn cache(&self) -> Option<CacheSettings> {
-        CacheSettings::decode(self.encoded.clone()).ok().filter(|cache| *cache != CacheSettings::default())
-    }
-
     /// Returns the bucket's ID in the layout.
     #[must_use]
     pub(crate) const fn id(&self) -> u64 {
@@ -198,10 +131,11 @@ impl GossipedSettings {
         self.stamp
     }
 
-    /// Decodes the setting values.
-    #[must_use]
-    pub(crate) fn values(&self) -> BucketValues {
-        BucketValues::decode(&self.encoded)
+    /// Decodes the settings, treating anything unrecognised as unset.
+    fn policy(&self) -> BucketPolicy {
+        let mut policy = BucketPolicy::decode(&self.encoded);
+        policy.r.take_if(|level| *level == Level::Any);
+        self.split().1.add_to(policy)
     }
 
     /// Encodes for disk and network: id (u64) | stamp (u64) | author (16 bytes) | values.
@@ -228,7 +162,7 @@ impl GossipedSettings {
 
 /// The gossiped settings of all buckets known to this node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct SettingsTable(BTreeMap<Bucket, (GossipedSettings, BucketValues)>);
+pub(crate) struct SettingsTable(BTreeMap<Bucket, (GossipedSettings, Arc<BucketPolicy>)>);
 
 impl SettingsTable {
     /// Returns the entry for a bucket name, regardless of bucket ID.
@@ -237,17 +171,10 @@ impl SettingsTable {
         self.0.get(bucket).map(|(settings, _)| settings)
     }
 
-    /// Returns the overrides of the bucket with this name and ID.
+    /// Returns the policy of the bucket with this name and ID.
     #[must_use]
-    pub(crate) fn values(&self, bucket: &Bucket, id: u64) -> BucketValues {
-        let known = self.0.get(bucket).filter(|(settings, _)| settings.id == id);
-        known.map_or_else(BucketValues::default, |(_, values)| *values)
-    }
-
-    /// Returns whether the table is empty, in which case callers can skip lookups.
-    #[must_use]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    pub(crate) fn policy(&self, bucket: &Bucket, id: u64) -> Option<&Arc<BucketPolicy>> {
+        self.0.get(bucket).filter(|(settings, _)| settings.id == id).map(|(_, policy)| policy)
     }
 
     /// Iterates over the entries in name order.
@@ -262,8 +189,8 @@ impl SettingsTable {
         let joined = self.get(bucket).map_or_else(|| settings.clone(), |known| known.join(settings));
         let news = has_capacity && self.get(bucket) != Some(&joined);
         if news {
-            let values = joined.values();
-            self.0.insert(bucket.clone(), (joined, values));
+            let policy = Arc::new(joined.policy());
+            self.0.insert(bucket.clone(), (joined, policy));
         }
         news
     }
@@ -297,11 +224,15 @@ impl SettingsTable {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use proptest::prelude::*;
 
+    use super::super::table::BLIND_WRITES;
     use super::*;
-    use crate::protocol::ring::buckets::{BucketLayoutSpec, delete, set};
-    use crate::protocol::ring::{BucketSettings, Grid, Member, Mode, Role, planner};
+    use crate::protocol::causality::BlindWrites;
+    use crate::protocol::ring::buckets::{delete, set};
+    use crate::protocol::ring::{BucketSettings, Grid, Member, Role, planner};
     use crate::protocol::types::StoreId;
 
     fn bucket(name: &str) -> Bucket {
@@ -314,13 +245,13 @@ mod tests {
         (0u64..3, 0u64..4, 0u128..3, values, rails).prop_map(|(id, stamp, author, (w, blind, max_value), rails)| {
             let mut spec = BucketSpec::default();
             (spec.max_rate, spec.protected) = rails;
-            let values = BucketValues {
+            let values = BucketPolicy {
                 w: w.map(Level::Count),
                 blind_writes: blind.map(|index| BLIND_WRITES[index].1),
                 max_value,
-                ..BucketValues::default()
+                ..BucketPolicy::default()
             };
-            GossipedSettings::new(id, Stamp(stamp), NodeId::from_bits(author), &values).with_guard_rails(Some(&spec))
+            GossipedSettings::new(id, Stamp(stamp), NodeId::from_bits(author), &values, &spec)
         })
     }
 
@@ -328,17 +259,17 @@ mod tests {
     fn later_request_that_omits_a_guard_rail_keeps_it() {
         let version = |stamp, spec: &str| {
             let spec: BucketSpec = serde_json::from_str(spec).unwrap();
-            let values = BucketValues { max_value: Some(stamp), ..BucketValues::default() };
-            ("a", GossipedSettings::new(1, Stamp(stamp), NodeId::from_bits(1), &values).with_guard_rails(Some(&spec)))
+            let values = BucketPolicy { max_value: Some(stamp), ..BucketPolicy::default() };
+            ("a", GossipedSettings::new(1, Stamp(stamp), NodeId::from_bits(1), &values, &spec))
         };
         let table = table_of(&[
             version(3, r#"{"max_rate":0}"#),
             version(1, r#"{"max_rate":5,"protected":true}"#),
             version(2, r#"{"max_bytes":7}"#),
         ]);
-        let expected = GuardRails { max_rate: None, max_bytes: Some(7), protected: true };
-        assert_eq!(table.get(&bucket("a")).unwrap().guard_rails(), expected);
-        assert_eq!(table.values(&bucket("a"), 1).max_value, Some(3));
+        let expected =
+            BucketPolicy { max_value: Some(3), max_bytes: Some(7), protected: true, ..BucketPolicy::default() };
+        assert_eq!(**table.policy(&bucket("a"), 1).unwrap(), expected);
     }
 
     fn table_of(all: &[(&str, GossipedSettings)]) -> SettingsTable {
@@ -381,48 +312,61 @@ mod tests {
             garbage in proptest::collection::vec(any::<u8>(), 0..80),
         ) {
             let decoded = GossipedSettings::decode(&settings.encode()).unwrap();
-            prop_assert_eq!(decoded.values(), settings.values());
+            prop_assert_eq!(decoded.policy(), settings.policy());
             prop_assert_eq!(decoded, settings);
             let garbage = Bytes::from(garbage);
             if let Some(read) = GossipedSettings::decode(&garbage) {
                 prop_assert_eq!(read.encode(), garbage);
-                prop_assert_eq!(read.values(), BucketValues::decode(&read.encoded));
+                prop_assert_ne!(read.policy().r, Some(Level::Any));
             }
         }
     }
 
     #[test]
     fn unknown_fields_are_preserved_and_treated_as_unset() {
-        let newer = Encoded {
-            r: Some("most".into()),
-            w: Some("every".into()),
-            blind_writes: Some("queue".into()),
-            max_siblings: Some(3),
-            ..Encoded::default()
-        };
-        let mut bytes = newer.encode_to_vec();
+        // The values of r, w and blind_writes are unknown, and max_siblings is 3.
+        let mut bytes = b"\x0a\x04most\x12\x05every\x1a\x05queue\x28\x03".to_vec();
         bytes.extend([0x52, 0x01, 0x07]); // a field with the unassigned tag 10
         let newer = GossipedSettings { id: 1, stamp: Stamp(1), author: NodeId::from_bits(1), encoded: bytes.into() };
         let read = GossipedSettings::decode(&newer.encode()).unwrap();
         assert_eq!(read, newer);
-        assert_eq!(read.values(), BucketValues { max_siblings: Some(3), ..BucketValues::default() });
+        assert_eq!(read.policy(), BucketPolicy { max_siblings: Some(3), ..BucketPolicy::default() });
         let long = GossipedSettings { encoded: vec![0; VALUES_MAX + 1].into(), ..newer };
         assert_eq!(GossipedSettings::decode(&long.encode()), None);
     }
 
     #[test]
-    fn every_setting_round_trips() {
-        let all = BucketValues {
+    fn every_setting_round_trips_in_its_released_encoding() {
+        let spec = r#"{"origin":"o","stale_while_revalidate":"1ms","stale_if_error":"2ms","negative_ttl":"3ms",
+            "ttl_jitter":4,"origin_timeout":"5ms","max_rate":6,"max_bytes":7,"protected":true}"#;
+        let spec: BucketSpec = serde_json::from_str(spec).unwrap();
+        let all = BucketPolicy {
             r: Some(Level::One),
             w: Some(Level::Count(2)),
             blind_writes: Some(BlindWrites::Reject),
-            ttl: Some(Duration::from_secs(60)),
+            ttl: Some(Duration::from_millis(60)),
             max_value: Some(1),
             max_siblings: Some(2),
             max_object: Some(3),
             sloppy: Some(true),
+            backing: Some("b".into()),
+            max_rate: Some(6),
+            max_bytes: Some(7),
+            protected: true,
+            ..spec.cache_policy(Role::Cache).unwrap()
         };
-        assert_eq!(GossipedSettings::new(1, Stamp(1), NodeId::from_bits(1), &all).values(), all);
+
+        let version = GossipedSettings::new(1, Stamp(9), NodeId::from_bits(1), &all, &spec);
+        let released: [&[u8]; 3] = [
+            b"\x0a\x03one\x12\x012\x1a\x06reject\x20\x01\x28\x02\x30\x03\x38\x3c\x40\x01",
+            b"\x82\x01\x01o\x8a\x01\x01b\x90\x01\x01\x98\x01\x02\xa0\x01\x03\xa8\x01\x04\xb0\x01\x05",
+            b"\x82\x02\x04\x08\x09\x10\x06\x8a\x02\x04\x08\x09\x10\x07\x92\x02\x04\x08\x09\x10\x01",
+        ];
+        assert_eq!(version.encoded, released.concat());
+        assert_eq!(version.policy(), all);
+        assert!(version.is_repeated_by(&all, &BucketSpec::default()), "omitted guard rails are kept");
+        assert!(!version.is_repeated_by(&all, &serde_json::from_str(r#"{"max_rate":0}"#).unwrap()));
+        assert!(!version.is_repeated_by(&BucketPolicy { sloppy: None, ..all }, &spec));
     }
 
     #[test]
@@ -440,25 +384,26 @@ mod tests {
         let b = bucket("b");
         let first =
             planner::initial_layout("test", Grid::new(1).unwrap(), 5, BucketSettings::default(), vec![member]).unwrap();
-        let wanted = BucketLayoutSpec { n: 3, n_in_region: Vec::new(), mode: Mode::Siblings, role: Role::Store };
+        let wanted = BucketSettings::default();
         let made = set(&first, &b, &wanted).unwrap().unwrap();
         let id = made.settings(&b).id;
-        let values = BucketValues { max_siblings: Some(3), ..BucketValues::default() };
+        let values = BucketPolicy { max_siblings: Some(3), ..BucketPolicy::default() };
         let mut table = SettingsTable::default();
-        let author = NodeId::from_bits(1);
-        assert!(table.merge(&b, &GossipedSettings::new(id, Stamp(9), author, &values)));
-        assert_eq!(table.values(&b, id), values);
-        assert_eq!(table.values(&b, 0), BucketValues::default(), "another bucket ID has no overrides");
+        let version =
+            |id, stamp| GossipedSettings::new(id, Stamp(stamp), NodeId::from_bits(1), &values, &BucketSpec::default());
+        assert!(table.merge(&b, &version(id, 9)));
+        assert_eq!(**table.policy(&b, id).unwrap(), values);
+        assert_eq!(table.policy(&b, 0), None, "another bucket ID has no overrides");
         assert_eq!(table.prune(&first), [], "the bucket was created by a later layout");
         assert_eq!(table.prune(&made), []);
         let gone = delete(&made, &b).unwrap();
         let recreated = set(&gone, &b, &wanted).unwrap().unwrap();
-        assert_eq!(table.values(&b, recreated.settings(&b).id), BucketValues::default());
+        assert_eq!(table.policy(&b, recreated.settings(&b).id), None);
         let earlier = table.get(&b).unwrap().clone();
-        assert!(table.merge(&b, &GossipedSettings::new(recreated.settings(&b).id, Stamp(1), author, &values)));
+        assert!(table.merge(&b, &version(recreated.settings(&b).id, 1)));
         assert!(!table.merge(&b, &earlier), "a deleted bucket's settings lose even with a newer timestamp");
         table = table_of(&[("b", earlier)]);
         assert_eq!(table.prune(&gone), [b]);
-        assert!(table.is_empty());
+        assert_eq!(table, SettingsTable::default());
     }
 }
