@@ -7,7 +7,7 @@ use prost::Message;
 
 use crate::dynamo::peers::Peers;
 use crate::platform::env::join::join_all;
-use crate::platform::transport::messages::extension::Extension;
+use crate::platform::transport::messages::rpc::NamedRpc;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum size of a node's reply. It omits the connections beyond that.
@@ -36,7 +36,7 @@ pub(crate) type ClientSource = Arc<dyn Fn() -> Vec<ListedClient> + Send + Sync>;
 #[derive(Clone, PartialEq, Message)]
 struct ListClients {}
 
-impl Extension for ListClients {
+impl NamedRpc for ListClients {
     const NAME: &'static str = "clients.list";
     type Reply = ClientList;
 }
@@ -67,7 +67,7 @@ impl Directory {
         let peers = &self.0;
         let mut members = peers.members();
         members.retain(|member| *member != peers.hello().store && peers.up().is_up(*member));
-        let replies = join_all(members.into_iter().map(|member| peers.send(member, &ListClients {}, TIMEOUT)));
+        let replies = join_all(members.into_iter().map(|member| peers.call(member, &ListClients {}, TIMEOUT)));
         replies.await.into_iter().flatten().flat_map(|list| list.clients).collect()
     }
 }

@@ -19,11 +19,11 @@ use tracing::debug;
 
 use crate::dynamo::cluster::{LayoutSnapshot, NodeContext};
 use crate::dynamo::coordinator::{Coordinator, QuorumRead, QuorumWrite};
-use crate::dynamo::peers::ExtensionError;
 use crate::dynamo::repair::{Priority, Worker, WorkerRegistry};
 use crate::dynamo::replica::{Inventory, ReplicaError, bucket_of, bucket_prefix, name_of};
 use crate::kv::{Error, ReadOptions, RepairMode};
-use crate::platform::transport::messages::extension::Extension;
+use crate::platform::transport::RpcError;
+use crate::platform::transport::messages::rpc::NamedRpc;
 use crate::protocol::causality::mergeable::{Command, DataType, Fold, MAX_FOLD_TIME, State};
 use crate::protocol::causality::{Object, decode_object};
 use crate::protocol::quorum::Level;
@@ -51,7 +51,7 @@ struct WriterReply {
     actor: Option<u64>,
 }
 
-impl Extension for QueryWriter {
+impl NamedRpc for QueryWriter {
     const NAME: &'static str = "folding.writer";
     type Reply = WriterReply;
 }
@@ -63,7 +63,7 @@ enum FoldError {
     #[error("the step took too long")]
     TimedOut,
     #[error(transparent)]
-    Peer(#[from] ExtensionError),
+    Peer(#[from] RpcError),
     #[error(transparent)]
     Replica(#[from] ReplicaError),
     /// Only the code is shown, because the message may name a key.
@@ -203,7 +203,7 @@ impl Folder {
         let layout = snapshot.newest();
         let query = QueryWriter { bucket: bucket.to_string(), partition: partition.0, layout: layout.version() };
         let others = layout.members().iter().filter(|member| member.store != snapshot.me);
-        let calls: Vec<_> = others.map(|member| self.node.peers.send(member.store, &query, RPC_TIMEOUT)).collect();
+        let calls: Vec<_> = others.map(|member| self.node.peers.call(member.store, &query, RPC_TIMEOUT)).collect();
 
         let mut replies = join_all(calls).await;
         replies.push(Ok(describe_writer(&self.node, &query).await));

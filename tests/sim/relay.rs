@@ -173,8 +173,8 @@ fn owner_cut_off_from_the_relay_gets_the_record_directly() {
 #[test]
 fn record_damaged_by_the_relay_is_not_stored() {
     let damage = rewrite_replies(|_, reply| {
-        if let Some(ReplyBody::Copy(copy)) = &mut reply.tell
-            && let Some(record) = copy.record.as_mut().filter(|record| record.len() > VALUE_BYTES)
+        if let Some(ReplyBody::Named(record)) = &mut reply.tell
+            && record.len() > VALUE_BYTES
         {
             let mut bytes = record.to_vec();
             bytes[VALUE_BYTES / 2] ^= 1;

@@ -64,9 +64,9 @@ pub(crate) fn id(bucket: &str, key: &str) -> ObjectId {
     ObjectId::new(Bucket::new(bucket).unwrap(), Key::new(key.to_owned()).unwrap())
 }
 
-/// Returns whether a request is the extension message with this name.
+/// Returns whether a request is the named message with this name.
 pub(crate) fn is_message(body: &RequestBody, name: &str) -> bool {
-    matches!(body, RequestBody::ReadKept(read) if read.target.bucket.strip_prefix('/') == Some(name))
+    matches!(body, RequestBody::Named(named) if named.name == name)
 }
 
 /// Returns the layout state of a running node that knows the newest layout.

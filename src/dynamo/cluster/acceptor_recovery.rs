@@ -21,7 +21,6 @@ use crate::dynamo::replica::{ReplicaError, WriteBlockReason};
 use crate::platform::env::bugs;
 use crate::platform::env::join::join_all;
 use crate::platform::storage::{Keyspace, meta_keys};
-use crate::platform::transport::messages::RequestBody;
 use crate::platform::transport::messages::layouts::{AbortProposalsRequest, WirePaxosReply as WireReply};
 use crate::protocol::paxos::{AcceptorRecovery, DecisionId, Record, Reply};
 use crate::protocol::ring::Layout;
@@ -179,8 +178,8 @@ impl LayoutManager {
         if store == self.inner.me {
             return (store, self.abort_proposals(decision).ok());
         }
-        let body = RequestBody::Renounce(AbortProposalsRequest { decision: Bytes::copy_from_slice(&decision.0) });
-        (store, self.call_voter(store, body, decision, RPC_TIMEOUT).await)
+        let message = AbortProposalsRequest { decision: Bytes::copy_from_slice(&decision.0) };
+        (store, self.call_voter(store, &message, decision, RPC_TIMEOUT).await)
     }
 
     /// Aborts this node's proposals for `decision`, or returns the chosen value if it is known.

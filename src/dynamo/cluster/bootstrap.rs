@@ -22,14 +22,13 @@ use super::{
     DirectoryContents, Fleet, FleetMemory, JoinState, LayoutManager, LayoutSnapshot, NodeContext, joiner_space,
     reachability,
 };
-use crate::dynamo::peers::{Peers, Service};
-use crate::dynamo::replica::ReplicaError;
-use crate::platform::env::{BoxFuture, Env};
+use crate::dynamo::peers::{Caller, Peers};
+use crate::platform::env::Env;
 use crate::platform::transport::Hello;
 use crate::platform::transport::messages::addresses::{QueryReachability, Reachability};
-use crate::platform::transport::messages::layouts::{Layouts, WirePaxosReply};
+use crate::platform::transport::messages::layouts::{AbortProposalsRequest, Layouts, LayoutsReply, WirePaxosRequest};
 use crate::platform::transport::messages::probes::QueryFreeSpace;
-use crate::platform::transport::messages::{Probe, ProbeReply, RefusalCode, Reply, ReplyBody, Request, RequestBody};
+use crate::platform::transport::messages::{Probe, ProbeReply, RefusalCode, RefusalReply};
 use crate::protocol::ring::bootstrap::{
     Bootstrap, BootstrapParams, BootstrapStep, FoundingRule, ProbeAnswer, ProbeResult, StartOptions,
 };
@@ -303,10 +302,10 @@ impl ClusterService {
     pub(crate) fn ask_for_admission(&self, snapshot: &LayoutSnapshot, is_stopping: bool) {
         let Inner { env, peers, .. } = &*self.inner;
         for member in snapshot.newest().members().iter().filter(|member| peers.up().is_up(member.store)) {
-            let call = peers.call_store_at(
+            let call = peers.call_address(
                 &member.peer_address,
                 Some(member.store),
-                self.join_request(is_stopping),
+                &self.join_request(is_stopping),
                 PROBE_TIMEOUT,
             );
             env.tasks.spawn(async move { drop(call.await) });
@@ -314,9 +313,9 @@ impl ClusterService {
     }
 
     /// An instance that is stopping withdraws its request, by asking for an operator's plan.
-    fn join_request(&self, is_stopping: bool) -> RequestBody {
+    fn join_request(&self, is_stopping: bool) -> Probe {
         let BootstrapOptions { me, auto_join, .. } = &self.inner.options;
-        RequestBody::Probe(Probe { weight: me.weight, by_plan: is_stopping || !auto_join.get() })
+        Probe { weight: me.weight, by_plan: is_stopping || !auto_join.get() }
     }
 
     fn refuse_to_serve(&self, reason: String) -> Option<Layout> {
@@ -382,8 +381,8 @@ impl ClusterService {
 
         // Always query the same member, so that the reported reason is stable.
         let Some(member) = members.iter().min() else { return next };
-        let reply = self.inner.peers.send_to_address(member, &QueryReachability {}, PROBE_TIMEOUT).await;
-        let Reachability { problem, waits_for } = reply.unwrap_or_default();
+        let answer = self.inner.peers.call_address(member, None, &QueryReachability {}, PROBE_TIMEOUT).await;
+        let Reachability { problem, waits_for } = answer.ok().and_then(|answer| answer.reply.ok()).unwrap_or_default();
         match (problem, next) {
             (Some(problem), _) => BootstrapStep::Wait { why: format!("this node cannot join: {problem}") },
             (None, BootstrapStep::Wait { why }) => {
@@ -400,29 +399,24 @@ impl ClusterService {
                 discovery.check(seed, PROBE_TIMEOUT).await?;
             }
             let request = self.join_request(discovery.is_some_and(Discovery::is_stopping));
-            self.inner.peers.call_address(seed, request, PROBE_TIMEOUT).await
+            self.inner.peers.call_address(seed, None, &request, PROBE_TIMEOUT).await
         };
-        let result = call.await;
-
-        match &result {
-            Ok(answer) => self.inner.seeds.lock().reached_peer(seed, &answer.from.peer_address),
-            Err(error) if error.reached_self() => self.inner.seeds.lock().reached_self(seed),
-            Err(_) => {}
-        }
-
-        match result {
-            Ok(answer) => match answer.reply.into_body() {
-                Some(ReplyBody::Probed(probed)) => {
-                    let result = self.interpret_probe_reply(&answer.from, probed);
-                    if let (Some(discovery), ProbeResult::Ring(chain)) = (discovery, &result) {
-                        discovery.record_chain(answer.from.store, chain);
-                    }
-                    result
+        let answer = match call.await {
+            Ok(answer) => answer,
+            Err(error) => {
+                if error.reached_self() {
+                    self.inner.seeds.lock().reached_self(seed);
                 }
-                _ => ProbeResult::Busy,
-            },
-            Err(error) => ProbeResult::Silent(error.to_string()),
+                return ProbeResult::Silent(error.to_string());
+            }
+        };
+        self.inner.seeds.lock().reached_peer(seed, &answer.from.peer_address);
+
+        let result = answer.reply.map_or(ProbeResult::Busy, |probed| self.interpret_probe_reply(&answer.from, probed));
+        if let (Some(discovery), ProbeResult::Ring(chain)) = (discovery, &result) {
+            discovery.record_chain(answer.from.store, chain);
         }
+        result
     }
 
     fn interpret_probe_reply(&self, from: &Hello, probed: ProbeReply) -> ProbeResult {
@@ -446,7 +440,7 @@ impl ClusterService {
         }
     }
 
-    fn handle_probe(&self, from: &Hello, probe: Probe) -> Reply {
+    fn handle_probe(&self, from: &Hello, probe: Probe) -> ProbeReply {
         let weight = self.inner.options.me.weight;
         let answer = match self.inner.manager.snapshot() {
             Some(snapshot) if snapshot.is_guest() => None,
@@ -458,14 +452,14 @@ impl ClusterService {
         };
 
         let nothing = ProbeReply { fresh: false, chain: None, seeds: Vec::new(), weight, has_init: false };
-        Reply::new(ReplyBody::Probed(match answer {
+        match answer {
             Some(ProbeAnswer::Ring(chain)) => {
                 self.register_joiner(from, &probe);
                 ProbeReply { chain: Some(chain.encode()), ..nothing }
             }
             Some(ProbeAnswer::Fresh { seeds, has_init }) => ProbeReply { fresh: true, seeds, has_init, ..nothing },
             Some(ProbeAnswer::Busy) | None => nothing,
-        }))
+        }
     }
 
     /// Records a join request, and checks in the background that the members can connect to its sender, and that
@@ -490,39 +484,30 @@ impl ClusterService {
         }
     }
 
-    fn handle_layouts_request(&self, from: &Hello, request: Layouts) -> Reply {
-        if self.inner.peers.hello().cluster != from.cluster {
-            return Reply::refused(RefusalCode::NotOwner, "layouts are only sent to nodes of the same cluster");
+    async fn serve_layouts(self, caller: Caller, request: Layouts) -> Result<LayoutsReply, RefusalReply> {
+        if self.inner.peers.hello().cluster != caller.hello.cluster {
+            return Err(RefusalReply::new(RefusalCode::NotOwner, "layouts are only sent to nodes of the same cluster"));
         }
-        Reply::new(ReplyBody::Layouts(self.inner.manager.layouts_since(request.since)))
+        Ok(self.inner.manager.layouts_since(request.since))
     }
-}
 
-impl Service for ClusterService {
-    fn serve(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply> {
-        let this = self.clone();
-        Box::pin(async move {
-            match request.ask {
-                Some(RequestBody::Probe(probe)) => this.handle_probe(&from, probe),
-                Some(RequestBody::Layouts(request)) => this.handle_layouts_request(&from, request),
-                Some(RequestBody::Decide(decide)) => {
-                    // An acceptor needs the parent layout, so catch up with the proposer first.
-                    this.inner.manager.catch_up_with_sender(&from, request.head).await;
-                    paxos_reply(this.inner.manager.serve_decide(&decide).await)
-                }
-                Some(RequestBody::Renounce(abort_request)) => {
-                    this.inner.manager.catch_up_with_sender(&from, request.head).await;
-                    paxos_reply(this.inner.manager.handle_abort_request(&abort_request))
-                }
-                _ => Reply::refused(RefusalCode::Unknown, "this node does not support that request type"),
-            }
-        })
-    }
-}
+    /// Registers the handlers for probe, layout and Paxos requests.
+    pub(crate) fn serve(&self) {
+        let Inner { peers, manager, .. } = &*self.inner;
+        peers.register(
+            self.clone(),
+            |this, caller, probe: Probe| async move { this.handle_probe(&caller.hello, probe) },
+        );
+        peers.register_fallible(self.clone(), Self::serve_layouts);
 
-fn paxos_reply(decided: Result<WirePaxosReply, ReplicaError>) -> Reply {
-    match decided {
-        Ok(decided) => Reply::new(ReplyBody::Decided(decided)),
-        Err(error) => Reply::refused(error.refusal(), error.to_string()),
+        // An acceptor needs the parent layout, so it catches up with the proposer first.
+        peers.register_fallible(manager.clone(), |manager, caller, request: WirePaxosRequest| async move {
+            manager.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
+            manager.serve_decide(&request).await.map_err(RefusalReply::from)
+        });
+        peers.register_fallible(manager.clone(), |manager, caller, request: AbortProposalsRequest| async move {
+            manager.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
+            manager.handle_abort_request(&request).map_err(RefusalReply::from)
+        });
     }
 }

@@ -29,8 +29,8 @@ use crate::kv::admin::{BucketPolicy, BucketRules, BucketSpec, GossipedSettings, 
 use crate::platform::env::{Bug, Env};
 use crate::platform::storage::{StorageError, meta_keys};
 use crate::platform::transport::messages::buckets::{BucketEntry, BucketTable};
-use crate::platform::transport::messages::{RefusalCode, Reply, ReplyBody, RequestBody};
-use crate::platform::transport::{CallError, Hello};
+use crate::platform::transport::messages::{RefusalCode, RefusalReply};
+use crate::platform::transport::{Hello, RpcError};
 use crate::protocol::ring::buckets::BUCKETS_MAX;
 use crate::protocol::types::{Bucket, Mono, NodeId, Stamp, StoreId};
 
@@ -119,12 +119,8 @@ pub(crate) enum SettingsUpdateError {
 /// Error from exchanging bucket settings with one member.
 #[derive(Debug, Error)]
 enum ExchangeError {
-    #[error(transparent)]
-    Call(#[from] CallError),
-    #[error("{0}")]
-    Refused(String),
-    #[error("the peer sent an unexpected reply type")]
-    UnexpectedReply,
+    #[error("{}", .0.detail())]
+    Call(#[from] RpcError),
     #[error("the peer and this node have different layouts")]
     OtherLayout,
     #[error("the peer's settings table exceeds the maximum number of buckets")]
@@ -248,7 +244,12 @@ impl BucketSettingsManager {
     }
 
     /// Merges a member's entries, and replies with the local table if the hashes differ.
-    pub(super) async fn handle_exchange(&self, from: &Hello, newest_layout: u64, theirs: BucketTable) -> Reply {
+    pub(super) async fn handle_exchange(
+        &self,
+        from: &Hello,
+        newest_layout: u64,
+        theirs: BucketTable,
+    ) -> Result<BucketTable, RefusalReply> {
         self.inner.manager.catch_up_with_sender(from, newest_layout).await;
         let is_member = |snapshot: &Arc<LayoutSnapshot>| {
             let is_known =
@@ -256,18 +257,17 @@ impl BucketSettingsManager {
             is_known && !snapshot.is_removed(from.store)
         };
         if !self.inner.manager.borrow_snapshot().as_ref().is_some_and(is_member) {
-            return Reply::refused(RefusalCode::NotOwner, "bucket settings are only exchanged between cluster members");
+            let detail = "bucket settings are only exchanged between cluster members";
+            return Err(RefusalReply::new(RefusalCode::NotOwner, detail));
         }
 
         let Some(entries) = decode_table(&theirs) else {
-            return Reply::refused(RefusalCode::Malformed, "the settings table exceeds the maximum number of buckets");
+            return Err(RefusalReply::malformed("the settings table exceeds the maximum number of buckets"));
         };
-        if let Err(error) = self.merge_entries(entries).await {
-            return Reply::refused(error.refusal(), error.to_string());
-        }
+        self.merge_entries(entries).await?;
 
         let current = self.inner.current.load();
-        Reply::new(ReplyBody::Buckets(table_reply(&current.table, current.hash, &theirs.hash)))
+        Ok(table_reply(&current.table, current.hash, &theirs.hash))
     }
 
     /// Sends `entries` to a member and merges the entries in its reply. Returns the member's newest layout version.
@@ -278,16 +278,10 @@ impl BucketSettingsManager {
     ) -> Result<u64, ExchangeError> {
         let hash = self.inner.current.load().hash;
         let request = encode_table(hash, entries.iter().map(|(bucket, settings)| (bucket, settings)));
-        let reply = self.inner.peers.call(store, RequestBody::Buckets(request), 0, RPC_TIMEOUT).await?;
+        let answer = self.inner.peers.call_for_answer(store, &request, RPC_TIMEOUT).await.map_err(RpcError::from)?;
 
-        let newest_layout = reply.head;
-        let message = match reply.into_body() {
-            Some(ReplyBody::Buckets(message)) => message,
-            Some(ReplyBody::Refused(refused)) => return Err(ExchangeError::Refused(refused.detail)),
-            _ => return Err(ExchangeError::UnexpectedReply),
-        };
-        self.merge_entries(decode_table(&message).ok_or(ExchangeError::TooManyBuckets)?).await?;
-        Ok(newest_layout)
+        self.merge_entries(decode_table(&answer.reply?).ok_or(ExchangeError::TooManyBuckets)?).await?;
+        Ok(answer.newest_layout)
     }
 
     /// Fetches a member's settings and layouts, and returns whether that succeeded.

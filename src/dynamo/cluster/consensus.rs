@@ -22,7 +22,7 @@ use super::layout_manager::LayoutManager;
 use crate::dynamo::replica::ReplicaError;
 use crate::platform::env::BoxFuture;
 use crate::platform::transport::messages::layouts::{Layouts, WirePaxosReply as WireReply, WirePaxosRequest};
-use crate::platform::transport::messages::{ReplyBody, RequestBody};
+use crate::platform::transport::messages::rpc::Rpc;
 use crate::protocol::pacing::Backoff;
 use crate::protocol::paxos::{
     Acceptor, AcceptorStep, Decided, DecisionId, Electorate, Outcome, ProposalId, Proposals, Proposer, ProposerStep,
@@ -264,7 +264,7 @@ impl LayoutManager {
         for layout in snapshot.chain.live() {
             for member in layout.members().iter().filter(|member| member.store != self.inner.me) {
                 let since = snapshot.newest().version();
-                let call = self.inner.peers.call(member.store, RequestBody::Layouts(Layouts { since }), 0, RPC_TIMEOUT);
+                let call = self.inner.peers.call(member.store, &Layouts { since }, RPC_TIMEOUT);
                 self.inner.env.tasks.spawn(async move { drop(call.await) });
             }
         }
@@ -281,8 +281,8 @@ impl LayoutManager {
             if store == this.inner.me {
                 return (store, this.vote(&request).await.ok());
             }
-            let body = RequestBody::Decide(WirePaxosRequest::from(&request));
-            (store, this.call_voter(store, body, request.decision(), timeout).await)
+            let message = WirePaxosRequest::from(&request);
+            (store, this.call_voter(store, &message, request.decision(), timeout).await)
         })
     }
 
@@ -290,14 +290,11 @@ impl LayoutManager {
     pub(super) async fn call_voter(
         &self,
         store: StoreId,
-        body: RequestBody,
+        message: &impl Rpc<Reply = WireReply>,
         decision: DecisionId,
         timeout: Duration,
     ) -> Option<Reply> {
-        match self.inner.peers.call(store, body, 0, timeout).await.ok()?.into_body()? {
-            ReplyBody::Decided(wire) => wire.reply(decision).ok(),
-            _ => None,
-        }
+        self.inner.peers.call(store, message, timeout).await.ok()?.reply(decision).ok()
     }
 
     /// Decodes and handles a peer's Paxos request.

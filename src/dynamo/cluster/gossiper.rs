@@ -22,16 +22,17 @@ use tracing::{debug, error, warn};
 
 use super::node_metadata::{DiskState, LayoutHead, NodeMetadata, rounded_used_bytes};
 use super::{BucketSettingsManager, LayoutManager, confirmations};
-use crate::dynamo::peers::{Peers, Service};
+use crate::dynamo::peers::{Caller, Peers};
 use crate::dynamo::replica::{Replica, StrandedKeys, WriteBlockReason};
+use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
-use crate::platform::env::{BoxFuture, Env};
 use crate::platform::metrics::Metrics;
+use crate::platform::transport::messages::buckets::BucketTable;
 use crate::platform::transport::messages::gossip::{
     BadGossip, Gossip, GossipReply, GossipReplyBody, GossipRequestBody, hash,
 };
-use crate::platform::transport::messages::{RefusalCode, Reply, ReplyBody, Request, RequestBody};
-use crate::platform::transport::{CallError, Hello};
+use crate::platform::transport::messages::{RefusalCode, RefusalReply};
+use crate::platform::transport::{CallError, RpcError};
 use crate::protocol::membership::{Delta, Digest, GossipEvent, GossipView, Name, ProcessRun, Push, ViewHash, choose};
 use crate::protocol::ring::confirmation::Confirmations;
 use crate::protocol::ring::{Layout, Member, Release, Tracker};
@@ -103,9 +104,7 @@ impl GossipSnapshot {
 #[derive(Debug, Error)]
 enum ExchangeError {
     #[error(transparent)]
-    Call(#[from] CallError),
-    #[error("refused: {0}")]
-    Refused(String),
+    Call(#[from] RpcError),
     #[error(transparent)]
     Bad(#[from] BadGossip),
     #[error("the peer is not in this cluster")]
@@ -411,14 +410,14 @@ impl Gossiper {
         let Err(error) = result else { return };
         self.inner.metrics.gossip.failures.inc();
         debug!(address, failed = %error, "gossip exchange failed");
-        if matches!(error, ExchangeError::Call(error) if error.reached_self()) {
+        if matches!(error, ExchangeError::Call(RpcError::NotSent(error)) if error.reached_self()) {
             self.inner.seeds.rcu(|seeds| seeds.iter().filter(|seed| *seed != address).cloned().collect::<Vec<_>>());
         }
     }
 
     fn record_seed(&self, seed: &str, result: &Result<(), ExchangeError>) {
         let mut foreign_seeds = self.inner.foreign_seeds.lock();
-        if !matches!(result, Err(ExchangeError::Call(CallError::OtherCluster(_)))) {
+        if !matches!(result, Err(ExchangeError::Call(RpcError::NotSent(CallError::OtherCluster(_))))) {
             foreign_seeds.remove(seed);
         } else if foreign_seeds.insert(seed.to_owned()) {
             warn!(seed, "a seed belongs to another cluster, which shares no data with this node");
@@ -461,19 +460,15 @@ impl Gossiper {
     ) -> Result<GossipReplyBody, ExchangeError> {
         let Inner { peers, metrics, .. } = &*self.inner;
         metrics.gossip.bytes_sent.inc_by(gossip.encoded_len() as u64);
-        let answer = peers.call_store_at(address, expect, RequestBody::Gossip(gossip), RPC_TIMEOUT).await?;
+        let answer = peers.call_address(address, expect, &gossip, RPC_TIMEOUT).await.map_err(RpcError::from)?;
         if answer.from.cluster != peers.hello().cluster {
             return Err(ExchangeError::ForeignCluster);
         }
-        peers.record_peer_layout_version(&answer.from, answer.reply.head);
-        match answer.reply.into_body() {
-            Some(ReplyBody::Gossiped(gossiped)) => {
-                metrics.gossip.bytes_received.inc_by(gossiped.encoded_len() as u64);
-                gossiped.tell.ok_or(ExchangeError::Bad(BadGossip::Nothing))
-            }
-            Some(ReplyBody::Refused(refused)) => Err(ExchangeError::Refused(refused.detail)),
-            _ => Err(BadGossip::Nothing.into()),
-        }
+        peers.record_peer_layout_version(&answer.from, answer.newest_layout);
+
+        let gossiped = answer.reply?;
+        metrics.gossip.bytes_received.inc_by(gossiped.encoded_len() as u64);
+        gossiped.tell.ok_or(ExchangeError::Bad(BadGossip::Nothing))
     }
 
     /// Handles one gossip message. Returns `None` before gossip starts.
@@ -573,39 +568,36 @@ impl Gossiper {
             this.inner.handling_rollback.store(false, Ordering::Release);
         });
     }
-}
 
-impl Service for Gossiper {
-    fn serve(&self, from: Arc<Hello>, request: Request) -> BoxFuture<'static, Reply> {
-        let this = self.clone();
-        Box::pin(async move {
-            let gossip = match request.ask {
-                Some(RequestBody::Gossip(gossip)) => gossip,
-                Some(RequestBody::Buckets(theirs)) => {
-                    return this.inner.buckets.handle_exchange(&from, request.head, theirs).await;
-                }
-                _ => return Reply::refused(RefusalCode::Unknown, "this node does not support that request type"),
-            };
+    /// Registers the handlers for gossip and bucket settings.
+    pub(crate) fn serve(&self) {
+        let Inner { peers, buckets, .. } = &*self.inner;
+        peers.register_fallible(self.clone(), Self::serve_gossip);
+        peers.register_fallible(buckets.clone(), |buckets, caller, theirs: BucketTable| async move {
+            buckets.handle_exchange(&caller.hello, caller.newest_layout, theirs).await
+        });
+    }
 
-            let metrics = &this.inner.metrics.gossip;
-            metrics.bytes_received.inc_by(gossip.encoded_len() as u64);
-            if from.cluster != this.inner.peers.hello().cluster {
-                return Reply::refused(RefusalCode::NotOwner, "gossip is only accepted from nodes of the same cluster");
+    async fn serve_gossip(self, caller: Caller, gossip: Gossip) -> Result<GossipReply, RefusalReply> {
+        let metrics = &self.inner.metrics.gossip;
+        metrics.bytes_received.inc_by(gossip.encoded_len() as u64);
+        if caller.hello.cluster != self.inner.peers.hello().cluster {
+            let detail = "gossip is only accepted from nodes of the same cluster";
+            return Err(RefusalReply::new(RefusalCode::NotOwner, detail));
+        }
+
+        match self.handle_message(&gossip) {
+            Ok(Some(gossiped)) => {
+                metrics.bytes_sent.inc_by(gossiped.encoded_len() as u64);
+                Ok(gossiped)
             }
-
-            match this.handle_message(&gossip) {
-                Ok(Some(gossiped)) => {
-                    metrics.bytes_sent.inc_by(gossiped.encoded_len() as u64);
-                    Reply::new(ReplyBody::Gossiped(gossiped))
-                }
-                Ok(None) => Reply::refused(RefusalCode::NotOwner, "this node has not started gossip yet"),
-                Err(error) => {
-                    metrics.malformed.inc();
-                    warn!(name = from.name, bad = %error, "rejected a malformed or oversized gossip message");
-                    Reply::refused(RefusalCode::Malformed, error.to_string())
-                }
+            Ok(None) => Err(RefusalReply::new(RefusalCode::NotOwner, "this node has not started gossip yet")),
+            Err(error) => {
+                metrics.malformed.inc();
+                warn!(name = caller.hello.name, bad = %error, "rejected a malformed or oversized gossip message");
+                Err(RefusalReply::malformed(error))
             }
-        })
+        }
     }
 }
 
@@ -613,6 +605,7 @@ impl Service for Gossiper {
 mod tests {
     use super::*;
     use crate::platform::transport::frame::HEADER_LEN;
+    use crate::platform::transport::messages::{Reply, ReplyBody, Request, RequestBody};
     use crate::protocol::types::Mono;
 
     #[test]

@@ -37,7 +37,8 @@ pub(super) async fn check(
         return None;
     }
 
-    let free = peers.send_to_address(&joiner.peer_address, &QueryFreeSpace {}, TIMEOUT).await.ok()?.bytes?;
+    let answer = peers.call_address(&joiner.peer_address, None, &QueryFreeSpace {}, TIMEOUT).await.ok()?;
+    let free = answer.reply.ok()?.bytes?;
     let advice = "free some space, raise an in-memory store's node.memory, or lower node.disk_reserve";
     if free == 0 {
         return Some(format!("its disk is full or has failed; {advice}"));

@@ -30,9 +30,8 @@ use crate::platform::env::join::join_all;
 use crate::platform::env::{Bug, Env, bugs};
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::{Keyspace, Storage, meta_keys};
-use crate::platform::transport::Hello;
 use crate::platform::transport::messages::layouts::{Layouts, LayoutsReply, WireTracker};
-use crate::platform::transport::messages::{ReplyBody, RequestBody};
+use crate::platform::transport::{Hello, RpcError};
 use crate::protocol::paxos::Proposals;
 use crate::protocol::ring::fleet::is_foreign_removal;
 use crate::protocol::ring::sync::{FinishedTransfers, must_clear_partition, placements};
@@ -767,17 +766,13 @@ impl LayoutManager {
         self.inner.metrics.layout.catch_ups.inc();
 
         let peers = &self.inner.peers;
-        let request = RequestBody::Layouts(Layouts { since: newest });
-        let reply = match peers.address_of_unknown_member(from) {
-            Some(address) => peers.call_store_at(&address, Some(from), request, FETCH_TIMEOUT).await.map(|it| it.reply),
-            None => peers.call(from, request, 0, FETCH_TIMEOUT).await,
+        let request = Layouts { since: newest };
+        let answer = match peers.address_of_unknown_member(from) {
+            Some(address) => peers.call_address(&address, Some(from), &request, FETCH_TIMEOUT).await,
+            None => peers.call_for_answer(from, &request, FETCH_TIMEOUT).await,
         };
-        match reply.map(|reply| reply.into_body()) {
-            Ok(Some(ReplyBody::Layouts(reply))) => self.apply_layouts_reply(&reply).await,
-            Ok(Some(ReplyBody::Refused(refused))) => Err(AdoptChainError::Unheard(refused.detail)),
-            Ok(_) => Err(AdoptChainError::Unheard("the peer sent an unexpected reply type".into())),
-            Err(error) => Err(AdoptChainError::Unheard(error.to_string())),
-        }
+        let reply = answer.map_err(RpcError::from).and_then(|answer| answer.reply);
+        self.apply_layouts_reply(&reply.map_err(|error| AdoptChainError::Unheard(error.detail()))?).await
     }
 
     /// Tries to fetch the sender's layouts if they are newer. Call before validating its request.

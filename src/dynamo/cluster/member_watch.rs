@@ -117,7 +117,7 @@ impl MemberWatch {
             if store == snapshot.me {
                 return Some((store, own.clone()));
             }
-            Some((store, decode(&peers.send(store, &QueryObservations {}, QUERY_TIMEOUT).await.ok()?)?))
+            Some((store, decode(&peers.call(store, &QueryObservations {}, QUERY_TIMEOUT).await.ok()?)?))
         };
 
         let queries: Vec<_> =

@@ -25,7 +25,7 @@ pub(super) async fn check(peers: &Peers, layout: &Layout, joiner: &Hello) -> Res
     let me = peers.hello().store;
     let up = peers.up();
     let others = layout.members().iter().filter(|member| member.store != me && up.is_up(member.store));
-    let calls: Vec<_> = others.map(|member| peers.send(member.store, &request, CHECK_TIMEOUT)).collect();
+    let calls: Vec<_> = others.map(|member| peers.call(member.store, &request, CHECK_TIMEOUT)).collect();
     join_all(calls).await.into_iter().flatten().find_map(|result| result.problem).map_or(Ok(()), Err)
 }
 

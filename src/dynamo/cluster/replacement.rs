@@ -159,7 +159,7 @@ impl ReplacementGuard {
         let NodeContext { env, peers, replica, .. } = &self.node;
         loop {
             let others = peers.members().into_iter().filter(|store| *store != replica.identity().store());
-            let calls: Vec<_> = others.map(|store| peers.send(store, &older, NOTIFY_INTERVAL)).collect();
+            let calls: Vec<_> = others.map(|store| peers.call(store, &older, NOTIFY_INTERVAL)).collect();
             join_all(calls).await;
             env.clock.sleep(NOTIFY_INTERVAL).await;
         }

@@ -11,8 +11,8 @@ use super::object_route::ObjectRoute;
 use crate::dynamo::replica::{ReplicaError, StrandedKeys};
 use crate::kv::Error;
 use crate::platform::env::join::join_all;
-use crate::platform::transport::CallError;
-use crate::platform::transport::messages::{Read, ReplyBody, RequestBody, Write};
+use crate::platform::transport::RpcError;
+use crate::platform::transport::messages::{Read, Write};
 use crate::protocol::causality::{Object, RecordError, decode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::ring::BucketKind;
@@ -33,11 +33,15 @@ pub(crate) enum ForeignMergeError {
     #[error(transparent)]
     Replica(#[from] ReplicaError),
     #[error(transparent)]
-    Call(#[from] CallError),
+    Call(RpcError),
     #[error("a replica refused: {0}")]
     Refused(String),
-    #[error("a replica sent an unexpected reply")]
-    UnexpectedReply,
+}
+
+impl From<RpcError> for ForeignMergeError {
+    fn from(error: RpcError) -> Self {
+        if let RpcError::Refused(refusal) = error { Self::Refused(refusal.detail) } else { Self::Call(error) }
+    }
 }
 
 impl Coordinator {
@@ -93,11 +97,7 @@ impl Coordinator {
         if store == self.inner.me {
             return Ok(self.inner.replica.read_for_recovery(located.place.clone()).await?);
         }
-        let read = RequestBody::Read(Read::for_recovery(located.target(), None));
-        match self.inner.peers.call(store, read, located.version(), RPC_TIMEOUT).await?.into_body() {
-            Some(ReplyBody::Copy(copy)) => Ok(copy.record),
-            other => Err(unexpected(other)),
-        }
+        Ok(self.inner.peers.call(store, &Read::for_recovery(located.target(), None), RPC_TIMEOUT).await?.record)
     }
 
     async fn merge_on(&self, located: &ObjectRoute, store: StoreId, record: Bytes) -> Result<(), ForeignMergeError> {
@@ -106,16 +106,7 @@ impl Coordinator {
             return Ok(());
         }
         let write = Write { target: located.target(), record, epoch: UNSEALED.0, flush: false, repair: true };
-        match self.call_replica(located, store, RequestBody::Write(write), RPC_TIMEOUT).await?.into_body() {
-            Some(ReplyBody::Written(_)) => Ok(()),
-            other => Err(unexpected(other)),
-        }
-    }
-}
-
-fn unexpected(reply: Option<ReplyBody>) -> ForeignMergeError {
-    match reply {
-        Some(ReplyBody::Refused(refusal)) => ForeignMergeError::Refused(refusal.detail),
-        _ => ForeignMergeError::UnexpectedReply,
+        self.call_replica(located, store, write, RPC_TIMEOUT).await?;
+        Ok(())
     }
 }

@@ -18,21 +18,16 @@ use super::operation::{CoordinatedRead, CoordinatedWrite, QuorumRead, QuorumWrit
 use super::replies::{is_layout_mismatch, may_succeed_elsewhere, not_applied_error};
 use super::state::Coordinator;
 use super::withdrawal::is_withdrawn;
-use crate::dynamo::peers::{ExtensionError, Rank, Silence};
+use crate::dynamo::peers::{Rank, Silence};
 use crate::dynamo::replica::ReplicaError;
 use crate::kv::{Counted, Error, ErrorCode, Outcome, RepairMode};
-use crate::platform::transport::CallError;
-use crate::platform::transport::messages::extended_write::ExtendedWrite;
-use crate::platform::transport::messages::{
-    self, ForwardedRead, ForwardedWrite, RefusalCode, Reply, ReplyBody, RequestBody, Superseding,
-};
-use crate::protocol::causality::{
-    ExpiryChange, Supersedes, decode_object, decode_vector, digest_of_record, encode_vector,
-};
+use crate::platform::transport::messages::{self, ForwardedRead, ForwardedWrite, RefusalCode, Superseding};
+use crate::platform::transport::{CallError, RpcError};
+use crate::protocol::causality::{Supersedes, decode_object, decode_vector, digest_of_record, encode_vector};
 use crate::protocol::gc::Epoch;
 use crate::protocol::membership::proximity::Distance;
 use crate::protocol::quorum::{Explain, Level};
-use crate::protocol::types::retry::{AttemptLookup, FirstAttempt};
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Digest, StoreId, Wall};
 
 /// Longest wait for the layouts of an owner that has refused a forwarded request.
@@ -152,15 +147,12 @@ impl Coordinator {
             explain: read.explain,
             floor: requirements.floor.as_ref().map(|floor| encode_vector(&floor.seen)),
         };
-        let body = RequestBody::HandedRead(forwarded);
-        match self.inner.peers.traced(located.trace).call(host, body, located.version(), budget).await {
-            Ok(reply) => match reply.into_body() {
-                Some(ReplyBody::ReadDone(done)) => decode_read_result(done, located.generation),
-                Some(ReplyBody::Failed(failed)) => Err(error_of(&failed.error)),
-                Some(ReplyBody::Refused(refused)) => Err(self.handle_forward_refusal(located, host, &refused).await),
-                _ => Err(malformed_reply_error(Outcome::Unknown)),
-            },
-            Err(CallError::TimedOut) => {
+        let peers = self.inner.peers.traced(located.trace);
+        match peers.call_in(host, forwarded, located.version(), Vec::new(), budget).await {
+            Ok(Ok(done)) => decode_read_result(done, located.generation),
+            Ok(Err(failed)) => Err(error_of(&failed.error)),
+            Err(RpcError::Refused(refused)) => Err(self.handle_forward_refusal(located, host, &refused).await),
+            Err(RpcError::Unknown(CallError::TimedOut)) => {
                 let detail = format!("{} did not answer in time", located.name(host));
                 Err(Error::new(ErrorCode::ReadTimeout, Outcome::Unknown, detail))
             }
@@ -191,6 +183,7 @@ impl Coordinator {
         let timeout = self.time_left(write.deadline());
         Silence(&self.inner.peers).prefer_responsive(&mut hosts, timeout).await;
 
+        let peers = self.inner.peers.traced(located.trace);
         // The caller retries a withdrawn write, so a later refusal must not hide that.
         let mut withdrawn = None;
         for host in hosts {
@@ -199,31 +192,15 @@ impl Coordinator {
             }
 
             self.inner.metrics.quorum.handovers.inc();
-            let body = match self.send_write(host, located, write).await {
-                Ok(reply) => reply.into_body(),
-                Err(error) if error.is_definitely_undelivered() => {
-                    let detail = format!("{} could not be reached: {error}", located.name(host));
-                    last = self.refuse_for_now(ErrorCode::ReplicasFailed, detail);
-                    continue;
-                }
-                Err(error) => {
-                    self.inner.metrics.quorum.unknown_writes.inc();
-                    let detail = format!(
-                        "the write was forwarded to {}, which did not answer ({error}); it may still have been \
-                         applied",
-                        located.name(host)
-                    );
-                    return Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail));
-                }
-            };
-
-            match body {
-                Some(ReplyBody::WriteDone(done)) => {
+            let message = forwarded_write_message(located, write);
+            let budget = self.time_left(write.deadline());
+            match peers.call_in(host, message, located.version(), Vec::new(), budget).await {
+                Ok(Ok(done)) => {
                     // The write was acknowledged, so its outcome is `Applied` even if the reply is malformed.
                     let wrote = decode_write_result(&done, located.generation, write.return_body);
                     return wrote.ok_or_else(|| malformed_reply_error(Outcome::Applied));
                 }
-                Some(ReplyBody::Failed(failed)) => {
+                Ok(Err(failed)) => {
                     last = error_of(&failed.error);
                     if !may_succeed_elsewhere(&last) {
                         return Err(last);
@@ -232,33 +209,23 @@ impl Coordinator {
                         withdrawn = Some(last.clone());
                     }
                 }
-                Some(ReplyBody::Refused(refused)) => last = self.handle_forward_refusal(located, host, &refused).await,
-                _ => return Err(malformed_reply_error(Outcome::Unknown)),
+                Err(RpcError::Refused(refused)) => last = self.handle_forward_refusal(located, host, &refused).await,
+                Err(RpcError::NotSent(error)) => {
+                    let detail = format!("{} could not be reached: {error}", located.name(host));
+                    last = self.refuse_for_now(ErrorCode::ReplicasFailed, detail);
+                }
+                Err(RpcError::Unknown(error)) => {
+                    self.inner.metrics.quorum.unknown_writes.inc();
+                    let detail = format!(
+                        "the write was forwarded to {}, which did not answer ({error}); it may still have been \
+                         applied",
+                        located.name(host)
+                    );
+                    return Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail));
+                }
             }
         }
         Err(withdrawn.unwrap_or(last))
-    }
-
-    async fn send_write(&self, host: StoreId, located: &ObjectRoute, write: &QuorumWrite) -> Result<Reply, CallError> {
-        let budget = || self.time_left(write.deadline());
-        let peers = self.inner.peers.traced(located.trace);
-        let message = forwarded_write_message(located, write);
-        let QuorumWrite { first_attempt, lookup, expiry, .. } = *write;
-        let expires_at_ms = write.payload.expires_at.map(|at| at.0);
-        let first_attempt_ms = first_attempt.map(|FirstAttempt(at)| at.0);
-
-        let is_plain = expires_at_ms.is_none() && first_attempt.is_none() && expiry == ExpiryChange::Replace;
-        if is_plain && lookup == AttemptLookup::Always {
-            return peers.call(host, RequestBody::HandedWrite(message), located.version(), budget()).await;
-        }
-
-        let (lookup, expiry) = (lookup.into(), expiry.into());
-        let extended = ExtendedWrite { write: message, expires_at_ms, first_attempt_ms, lookup, expiry };
-        match peers.send(host, &extended, budget()).await {
-            Ok(reply) => Ok(reply),
-            Err(ExtensionError::Call(failed)) => Err(failed),
-            Err(ExtensionError::Refused(why)) => Ok(Reply::refused(RefusalCode::Unknown, why)),
-        }
     }
 
     pub(crate) fn no_coordinator_error(&self, located: &ObjectRoute, level: Level, what: &str) -> Error {
@@ -337,6 +304,10 @@ fn forwarded_write_message(located: &ObjectRoute, write: &QuorumWrite) -> Forwar
             .as_ref()
             .filter(|floor| floor.generation == located.generation)
             .map(|f| encode_vector(&f.seen)),
+        expires_at_ms: write.payload.expires_at.map(|at| at.0),
+        first_attempt_ms: write.first_attempt.map(|FirstAttempt(at)| at.0),
+        lookup: write.lookup.into(),
+        expiry: write.expiry.into(),
     }
 }
 

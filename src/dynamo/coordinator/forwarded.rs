@@ -8,49 +8,41 @@ use bytes::Bytes;
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedWrite, QuorumRead, QuorumWrite, SessionFloor};
 use super::state::Coordinator;
-use super::validation::{malformed_refusal, refusal_reply, replica_error_reply};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::peers::Caller;
 use crate::dynamo::replica::ReplicaError;
 use crate::kv::{Counted, Error, ErrorCode, ErrorReason, Outcome, RepairMode};
 use crate::platform::env::Bug;
-use crate::platform::transport::messages::extended_write::ExtendedWrite;
-use crate::platform::transport::messages::protocol_2::SHORTER_WRITES;
 use crate::platform::transport::messages::{
-    self, Failed, ForwardedRead, ForwardedWrite, QuorumCounts, ReadDone, RefusalCode, RefusalReply, Reply, ReplyBody,
-    Superseding, Target, WriteDone,
+    self, Failed, ForwardedRead, ForwardedWrite, QuorumCounts, ReadDone, RefusalCode, RefusalReply, Superseding,
+    Target, WriteDone,
 };
 use crate::protocol::causality::{
-    ExpiryChange, Fingerprint, Payload, RequestId, Supersedes, decode_vector, encode_object, encode_vector,
+    Fingerprint, Payload, RequestId, Supersedes, decode_vector, encode_object, encode_vector,
 };
 use crate::protocol::quorum::{Explain, Level};
-use crate::protocol::types::retry::{AttemptLookup, FirstAttempt};
+use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{StoreId, TraceId, Wall};
-
-/// The parts of a forwarded write that only extension messages have.
-#[derive(Clone, Copy, Default)]
-pub(in crate::dynamo) struct Extended {
-    expires_at_ms: Option<u64>,
-    first_attempt_ms: Option<u64>,
-    lookup: AttemptLookup,
-    expiry: ExpiryChange,
-}
 
 const CHANGED_REGION: &str = "the coordinator has moved to another region";
 
 /// The node that forwarded an operation.
 #[derive(Clone, Copy)]
-pub(in crate::dynamo) struct Sender {
-    pub(in crate::dynamo) store: StoreId,
+struct Sender {
+    store: StoreId,
     /// The sender's newest layout version, which determines the region that its `local_` levels refer to.
-    pub(in crate::dynamo) layout: u64,
+    layout: u64,
 }
 
 impl Sender {
+    fn of(caller: &Caller) -> Self {
+        Self { store: caller.hello.store, layout: caller.newest_layout }
+    }
+
     /// Parses an operation's level and rejects it if it would mean another region here. The sender's own check is not
     /// enough: its layout may be outdated.
     fn parse_level(self, coordinator: &Coordinator, level: &str) -> Result<Level, RefusalReply> {
-        let level: Level = level.parse().map_err(|_| malformed_refusal("unknown consistency level"))?;
+        let level: Level = level.parse().map_err(|_| RefusalReply::malformed("unknown consistency level"))?;
         if !is_local(level) {
             return Ok(level);
         }
@@ -77,7 +69,7 @@ impl Sender {
 
     /// Returns whether `level` may have been counted in another region than the sender's. An operation that is retried
     /// in a newer layout uses the coordinator's region in that layout.
-    fn has_lost_coordinator(self, coordinator: &Coordinator, level: Level) -> bool {
+    fn has_lost_coordinator(&self, coordinator: &Coordinator, level: Level) -> bool {
         let has_moved =
             |snapshot: Arc<LayoutSnapshot>| snapshot.chain.has_changed_region_since(snapshot.me, self.layout);
         is_local(level) && coordinator.inner.layout_manager.snapshot().is_some_and(has_moved)
@@ -90,12 +82,13 @@ const fn is_local(level: Level) -> bool {
 
 impl Coordinator {
     pub(in crate::dynamo) async fn serve_forwarded_read(
-        &self,
-        sender: Sender,
+        self,
+        caller: Caller,
         read: ForwardedRead,
-        budget: Duration,
-        trace: Option<TraceId>,
-    ) -> Result<Reply, RefusalReply> {
+    ) -> Result<Result<ReadDone, Failed>, RefusalReply> {
+        self.accept_caller(&caller).await?;
+        let (sender, budget, trace) = (Sender::of(&caller), caller.budget, caller.trace);
+
         let options = QuorumRead {
             repair: match read.repair.as_str() {
                 "sync" => Some(RepairMode::Sync),
@@ -106,58 +99,35 @@ impl Coordinator {
             hedge: read.hedge,
             explain: read.explain,
             trace,
-            ..QuorumRead::new(sender.parse_level(self, &read.level)?, self.inner.env.time_limit(budget))
+            ..QuorumRead::new(sender.parse_level(&self, &read.level)?, self.inner.env.time_limit(budget))
         };
         let floor = decode_floor(read.floor.as_deref(), read.target.generation)?;
         let located = self.locate_as_owner(read.target)?.with_trace(trace);
 
         Ok(match self.read_as_owner(located, floor.as_ref(), &options).await {
-            Ok(_) if sender.has_lost_coordinator(self, options.r) => {
-                Reply::refused(RefusalCode::NotOwner, CHANGED_REGION)
+            Ok(_) if sender.has_lost_coordinator(&self, options.r) => {
+                return Err(RefusalReply::new(RefusalCode::NotOwner, CHANGED_REGION));
             }
-            Ok(found) => Reply::new(ReplyBody::ReadDone(ReadDone {
+            Ok(found) => Ok(ReadDone {
                 record: found.object.map(|object| encode_object(&object)),
                 counted: counted_message(found.counted),
                 explain: explain_json(found.explain.as_ref()),
-            })),
+            }),
             Err(error) => client_error_reply(&error),
         })
     }
 
-    /// Registers the handler for forwarded writes that need an extension message.
-    pub(crate) fn serve_extended_writes(&self) {
-        self.inner.peers.register(self.clone(), |this, caller, message: ExtendedWrite| {
-            let ExtendedWrite { expires_at_ms, first_attempt_ms, .. } = message;
-            let extended =
-                Extended { expires_at_ms, first_attempt_ms, lookup: message.lookup(), expiry: message.expiry() };
-            this.serve_extended_write(caller, message.write, extended)
-        });
-        self.inner.peers.register_aliases::<ExtendedWrite>(&SHORTER_WRITES);
-    }
-
-    async fn serve_extended_write(self, caller: Caller, write: ForwardedWrite, extended: Extended) -> Reply {
-        self.inner.layout_manager.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
-        if let Err(refused) = self.check_sender(&caller.hello) {
-            return refusal_reply(refused);
-        }
-
-        let sender = Sender { store: caller.hello.store, layout: caller.newest_layout };
-        self.serve_forwarded_write(sender, write, extended, caller.budget, caller.trace)
-            .await
-            .unwrap_or_else(refusal_reply)
-    }
-
     /// Coordinates a forwarded write as an owner or, if it is sloppy, as a fallback.
     pub(in crate::dynamo) async fn serve_forwarded_write(
-        &self,
-        sender: Sender,
+        self,
+        caller: Caller,
         message: ForwardedWrite,
-        extended: Extended,
-        budget: Duration,
-        trace: Option<TraceId>,
-    ) -> Result<Reply, RefusalReply> {
+    ) -> Result<Result<WriteDone, Failed>, RefusalReply> {
+        self.accept_caller(&caller).await?;
+        let (sender, budget, trace) = (Sender::of(&caller), caller.budget, caller.trace);
+
         let target = message.target.clone();
-        let mut write = self.decode_write(sender, message, extended, budget, trace)?;
+        let mut write = self.decode_write(sender, message, budget, trace)?;
 
         // Register as in flight before reading the layouts; see `InFlightOps`.
         let guard = self.inner.layout_manager.in_flight().take();
@@ -178,7 +148,7 @@ impl Coordinator {
             }
         }
         if let Some(block_reason) = self.inner.replica.identity().write_block_reason() {
-            return Ok(replica_error_reply(&ReplicaError::Barred(block_reason)));
+            return Err(ReplicaError::Barred(block_reason).into());
         }
         let admitted = match self.admit() {
             // A stop waits for this slot, so it must last through a second round.
@@ -190,14 +160,15 @@ impl Coordinator {
         write.first_attempt = write.first_attempt.or(delayed_since);
         let w = write.w;
         Ok(match self.coordinate_write(located, write, (Arc::clone(&admitted), guard)).await {
-            Ok(_) if sender.has_lost_coordinator(self, w) => {
+            Ok(_) if sender.has_lost_coordinator(&self, w) => {
                 let detail = format!("{CHANGED_REGION}; the write may still have been applied");
                 client_error_reply(&Error::new(ErrorCode::ReplicasFailed, Outcome::Unknown, detail))
             }
-            Ok(wrote) => write_reply(&wrote),
+            Ok(wrote) => Ok(write_reply(&wrote)),
             // If the sender still waits, the write only looks late, because the clocks differ.
             Err(error) if delayed_since.is_some() && error.reason() == Some(ErrorReason::RetryTooOld) => {
-                Reply::refused(RefusalCode::ClockDrift, "by this node's clock, the request arrived after its deadline")
+                let detail = "by this node's clock, the request arrived after its deadline";
+                return Err(RefusalReply::new(RefusalCode::ClockDrift, detail));
             }
             Err(error) => client_error_reply(&error),
         })
@@ -207,33 +178,35 @@ impl Coordinator {
         &self,
         sender: Sender,
         message: ForwardedWrite,
-        extended: Extended,
         budget: Duration,
         trace: Option<TraceId>,
     ) -> Result<QuorumWrite, RefusalReply> {
         let supersedes = match message.supersedes() {
             Superseding::Tombstones => Supersedes::Tombstones,
             Superseding::Seen => Supersedes::Seen,
-            Superseding::Covered => Supersedes::Covered(decode_vector(&message.context).map_err(malformed_refusal)?),
+            Superseding::Covered => {
+                Supersedes::Covered(decode_vector(&message.context).map_err(RefusalReply::malformed)?)
+            }
         };
         let floor = decode_floor(message.floor.as_deref(), message.target.generation)?;
         let half = |bytes: &Option<Bytes>| bytes.as_ref().map(|bytes| <[u8; 16]>::try_from(&bytes[..])).transpose();
         let (Ok(id), Ok(fingerprint)) = (half(&message.request_id), half(&message.fingerprint)) else {
-            return Err(malformed_refusal("a request ID must be 16 bytes"));
+            return Err(RefusalReply::malformed("a request ID must be 16 bytes"));
         };
         let w = sender.parse_level(self, &message.level)?;
 
+        let (lookup, expiry) = (message.lookup(), message.expiry());
         let messages::Payload { value, content_type, meta, written_at_ms, ttl_ms } = message.payload;
-        let expires_at = extended.expires_at_ms.map(Wall);
+        let expires_at = message.expires_at_ms.map(Wall);
         let payload = Payload { value, content_type, meta, written_at: Wall(written_at_ms), expires_at };
         Ok(QuorumWrite {
             ttl: ttl_ms.map(Duration::from_millis),
-            expiry: extended.expiry,
+            expiry,
             supersedes,
             floor,
             request: id.map(RequestId).zip(fingerprint.map(Fingerprint)),
-            first_attempt: extended.first_attempt_ms.map(|at| FirstAttempt(Wall(at))),
-            lookup: extended.lookup,
+            first_attempt: message.first_attempt_ms.map(|at| FirstAttempt(Wall(at))),
+            lookup,
             durable: message.durable,
             sloppy: message.sloppy,
             max_siblings: message.max_siblings,
@@ -287,8 +260,8 @@ impl Coordinator {
     }
 }
 
-fn write_reply(wrote: &CoordinatedWrite) -> Reply {
-    Reply::new(ReplyBody::WriteDone(WriteDone {
+fn write_reply(wrote: &CoordinatedWrite) -> WriteDone {
+    WriteDone {
         record: wrote.object.as_ref().map(encode_object),
         digest: Bytes::copy_from_slice(&wrote.digest.0),
         siblings: wrote.siblings,
@@ -298,16 +271,16 @@ fn write_reply(wrote: &CoordinatedWrite) -> Reply {
         explain: explain_json(wrote.explain.as_ref()),
         context: encode_vector(&wrote.context),
         expires_at_ms: wrote.expires_at.map(|at| at.0),
-    }))
+    }
 }
 
-fn client_error_reply(error: &Error) -> Reply {
-    Reply::new(ReplyBody::Failed(Failed { error: error.to_peer_json().into() }))
+fn client_error_reply<T>(error: &Error) -> Result<T, Failed> {
+    Err(Failed { error: error.to_peer_json().into() })
 }
 
 /// Decodes a forwarded operation's session floor, which belongs to the target's bucket generation.
 fn decode_floor(bytes: Option<&[u8]>, generation: u64) -> Result<Option<SessionFloor>, RefusalReply> {
-    let seen = bytes.map(decode_vector).transpose().map_err(malformed_refusal)?;
+    let seen = bytes.map(decode_vector).transpose().map_err(RefusalReply::malformed)?;
     Ok(seen.map(|seen| SessionFloor { generation, seen }))
 }
 

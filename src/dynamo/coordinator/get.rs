@@ -22,7 +22,6 @@ use super::retry::{Cause, Retries};
 use super::state::Coordinator;
 use crate::dynamo::cluster::WriteFences;
 use crate::kv::{Error, ErrorCode, Outcome, RepairMode};
-use crate::platform::transport::messages::RequestBody;
 use crate::platform::transport::messages::gc::GcRequest;
 use crate::protocol::gc::Epoch;
 use crate::protocol::quorum::Requirement;
@@ -269,11 +268,9 @@ impl Coordinator {
         let this = self.clone();
         let located = Arc::clone(located);
         self.inner.env.tasks.spawn(async move {
-            let body = RequestBody::Collect(GcRequest::status_query(located.place.partition.0, sealed));
-            let version = located.snapshot.newest().version();
+            let query = GcRequest::status_query(located.place.partition.0, sealed);
             let others = located.route.stores.iter().filter(|store| **store != this.inner.me);
-            join_all(others.map(|store| this.inner.peers.call(*store, body.clone(), version, SEAL_NOTIFY_TIMEOUT)))
-                .await;
+            join_all(others.map(|store| this.inner.peers.call(*store, &query, SEAL_NOTIFY_TIMEOUT))).await;
         });
     }
 }

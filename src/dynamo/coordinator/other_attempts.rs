@@ -16,12 +16,13 @@ use super::object_route::ObjectRoute;
 use super::operation::QuorumWrite;
 use super::retry::{Cause, Retries};
 use super::state::Coordinator;
-use crate::dynamo::peers::{ExtensionError, Peers};
+use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::{LoggedRequest, RequestLog, Sighting};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::Env;
-use crate::platform::transport::messages::extension::Extension;
+use crate::platform::transport::RpcError;
 use crate::platform::transport::messages::other_attempts::{AttemptReply, QueryAttempt, ReportOutcome};
+use crate::platform::transport::messages::rpc::NamedRpc;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Mono, StoreId};
 
@@ -57,7 +58,7 @@ pub(crate) fn report_rejection(
 
     let me = peers.hello().store;
     let others = owners.filter(|owner| *owner != me && peers.up().is_up(*owner));
-    let calls: Vec<_> = others.map(|owner| peers.send(owner, &report, REPORT_TIMEOUT)).collect();
+    let calls: Vec<_> = others.map(|owner| peers.call(owner, &report, REPORT_TIMEOUT)).collect();
     env.tasks.spawn(async move { drop(join_all(calls).await) });
 }
 
@@ -128,7 +129,7 @@ impl Coordinator {
     }
 
     /// Sends a message to the other owners, and waits until those whose reply `counts` make up `level` with this node.
-    async fn call_owners<M: Extension>(
+    async fn call_owners<M: NamedRpc>(
         &self,
         located: &ObjectRoute,
         message: &M,
@@ -146,7 +147,7 @@ impl Coordinator {
     }
 
     /// Calls the owners that are up, for at most half of the time left.
-    async fn call_owners_once<M: Extension>(
+    async fn call_owners_once<M: NamedRpc>(
         &self,
         located: &ObjectRoute,
         message: &M,
@@ -164,7 +165,7 @@ impl Coordinator {
 
         let budget = self.time_left(deadline) / 2;
         let call = |owner| {
-            let call = inner.peers.traced(located.trace).send(owner, message, budget);
+            let call = inner.peers.traced(located.trace).call(owner, message, budget);
             async move { (owner, call.await) }
         };
         let others = located.stores().filter(|owner| *owner != inner.me && inner.peers.up().is_up(*owner));
@@ -174,8 +175,8 @@ impl Coordinator {
             let has_answered = match reply {
                 Ok(reply) => counts(reply),
                 // A member of the previous release has no log.
-                Err(ExtensionError::Refused(_)) => true,
-                Err(ExtensionError::Call(_)) => false,
+                Err(RpcError::Refused(_)) => true,
+                Err(RpcError::NotSent(_) | RpcError::Unknown(_)) => false,
             };
             answered.extend(has_answered.then_some(owner));
             if is_enough(&answered) {

@@ -14,12 +14,11 @@ use bytes::Bytes;
 use super::object_route::ObjectRoute;
 use super::relay_buffer::MAX_FETCH_WAIT;
 use super::state::Coordinator;
-use crate::dynamo::peers::ExtensionError;
 use crate::dynamo::replica::VersionedWrite;
 use crate::platform::env::{BoxFuture, bugs};
-use crate::platform::transport::CallError;
 use crate::platform::transport::messages::relay::{RelayRole, RelayedWrite, RelayedWriteReply};
-use crate::platform::transport::messages::{Reply, RequestBody, Write};
+use crate::platform::transport::messages::{Write, WriteAck};
+use crate::platform::transport::{CallError, RpcError};
 use crate::protocol::types::{Digest, StoreId};
 
 /// Smaller records are sent directly, because the messages that replace them are not much smaller.
@@ -74,7 +73,7 @@ impl Coordinator {
         step: &RelayStep,
         write: Write,
         budget: Duration,
-    ) -> BoxFuture<'static, Result<Reply, CallError>> {
+    ) -> BoxFuture<'static, Result<WriteAck, RpcError>> {
         let is_relay = matches!(step.role, RelayRole::ShareWith(_));
         let message = RelayedWrite {
             write: Write { record: if is_relay { write.record.clone() } else { Bytes::new() }, ..write.clone() },
@@ -91,20 +90,20 @@ impl Coordinator {
         let skips_fallback = self.inner.env.buggify.breaks(bugs::SKIP_RELAY_FALLBACK);
 
         Box::pin(async move {
-            match peers.send(owner, &message, budget).await {
+            match peers.call(owner, &message, budget).await {
                 Ok(RelayedWriteReply { reply: Some(reply) }) => {
                     if !is_relay {
                         metrics.relay.writes.inc();
                         metrics.relay.saved_bytes.inc_by(write.record.len() as u64);
                     }
-                    Ok(reply)
+                    reply.parse::<Write>()
                 }
                 // A direct send would use the same link.
-                Err(ExtensionError::Call(failed)) => Err(failed),
-                _ if skips_fallback => Err(CallError::TimedOut),
-                Ok(RelayedWriteReply { reply: None }) | Err(ExtensionError::Refused(_)) => {
+                Err(failed @ (RpcError::NotSent(_) | RpcError::Unknown(_))) => Err(failed),
+                _ if skips_fallback => Err(CallError::TimedOut.into()),
+                Ok(RelayedWriteReply { reply: None }) | Err(RpcError::Refused(_)) => {
                     metrics.relay.fallbacks.inc();
-                    peers.call_in(owner, RequestBody::Write(write), message.layout, message.older_layouts, budget).await
+                    peers.call_in(owner, write, message.layout, message.older_layouts, budget).await
                 }
             }
         })

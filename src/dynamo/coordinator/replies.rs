@@ -5,18 +5,19 @@ use bytes::Bytes;
 use crate::dynamo::replica::{LocalRead, ReplicaError, WriteBlockReason};
 use crate::kv::{Counted, Error, ErrorCode, Outcome};
 use crate::platform::metrics::Metrics;
-use crate::platform::transport::CallError;
-use crate::platform::transport::messages::{CopyStatus, RefusalCode, ReplyBody};
+use crate::platform::transport::messages::{CopyStatus, ReadReply, RefusalCode};
+use crate::platform::transport::{CallError, RpcError};
 use crate::protocol::causality::{decode_object, digest_of_record};
 use crate::protocol::quorum::{LevelError, NoVote, ReplicaReply, Requirement};
 use crate::protocol::types::Digest;
 
 /// Maps a failed RPC to the reason that the replica does not count towards the quorum.
-pub(crate) fn classify_call_error(failed: &CallError) -> NoVote {
-    match failed {
-        CallError::TimedOut => NoVote::TimedOut,
-        CallError::NotSent(_) | CallError::Lost(_) => NoVote::Unreachable,
-        CallError::Rejected(_) | CallError::OtherCluster(_) | CallError::Busy(_) => NoVote::Refused,
+pub(crate) fn classify_call_error(error: &RpcError) -> NoVote {
+    match error {
+        RpcError::Refused(refusal) => classify_refusal(refusal.why()),
+        RpcError::Unknown(CallError::TimedOut) => NoVote::TimedOut,
+        RpcError::NotSent(CallError::NotSent(_)) | RpcError::Unknown(_) => NoVote::Unreachable,
+        RpcError::NotSent(_) => NoVote::Refused,
     }
 }
 
@@ -109,16 +110,14 @@ fn reply_of_record(record: Bytes, digest: Option<Digest>) -> ReplicaReply {
     decode_object(record).map_or(ReplicaReply::NoVote(NoVote::Failed), |object| ReplicaReply::Record(object, digest))
 }
 
-pub(super) fn reply_of_body(body: Option<ReplyBody>) -> ReplicaReply {
-    match body {
-        Some(ReplyBody::Copy(copy)) => match (copy.held(), copy.record) {
-            (CopyStatus::Same, _) => ReplicaReply::Same,
-            (CopyStatus::Object, Some(record)) => reply_of_record(record, None),
-            (CopyStatus::Nothing, _) => ReplicaReply::Nothing,
-            _ => ReplicaReply::NoVote(NoVote::Failed),
-        },
-        Some(ReplyBody::Refused(refused)) => ReplicaReply::NoVote(classify_refusal(refused.why())),
-        _ => ReplicaReply::NoVote(NoVote::Failed),
+/// Converts the result of a read from a peer.
+pub(super) fn reply_of_call(result: Result<ReadReply, RpcError>) -> ReplicaReply {
+    match result.map(|copy| (copy.held(), copy.record)) {
+        Ok((CopyStatus::Same, _)) => ReplicaReply::Same,
+        Ok((CopyStatus::Object, Some(record))) => reply_of_record(record, None),
+        Ok((CopyStatus::Nothing, _)) => ReplicaReply::Nothing,
+        Ok(_) => ReplicaReply::NoVote(NoVote::Failed),
+        Err(error) => ReplicaReply::NoVote(classify_call_error(&error)),
     }
 }
 

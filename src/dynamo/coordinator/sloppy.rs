@@ -21,11 +21,12 @@ use super::object_route::ObjectRoute;
 use super::operation::{
     CoordinatedRead, CoordinatedWrite, QuorumRead, QuorumWrite, ReadRequirements, SessionFloor, covers_versions,
 };
-use super::replies::{can_retry_elsewhere, classify_call_error, may_succeed_elsewhere, reply_of_body, reply_of_read};
+use super::replies::{can_retry_elsewhere, may_succeed_elsewhere, reply_of_call, reply_of_read};
 use super::state::Coordinator;
 use crate::dynamo::replica::{ReplicaError, ValueHintRequest};
 use crate::kv::{Error, ErrorCode, Outcome};
-use crate::platform::transport::messages::{CopyStatus, Read, ReplyBody};
+use crate::platform::transport::messages::rpc::ReadHints;
+use crate::platform::transport::messages::{CopyStatus, Read};
 use crate::protocol::causality::encode_object;
 use crate::protocol::gc::Epoch;
 use crate::protocol::quorum::{Fallbacks, NoVote, ReplicaReply, Requirement};
@@ -220,21 +221,14 @@ impl Coordinator {
             return (reply_of_read(found.map(|kept| kept.map(|(record, _)| record)), None), epoch);
         }
 
-        let read = Read::new(located.target(), None);
-        let call = self.inner.peers.traced(located.trace).call(store, read.of_hints(), located.version(), timeout);
-        let body = match call.await {
-            Ok(reply) => reply.into_body(),
-            Err(error) => return (ReplicaReply::NoVote(classify_call_error(&error)), nothing),
-        };
-
-        let epoch = match &body {
-            Some(ReplyBody::Copy(copy)) if copy.held() == CopyStatus::Same => {
-                return (ReplicaReply::NoVote(NoVote::Failed), nothing);
-            }
-            Some(ReplyBody::Copy(copy)) if copy.held() == CopyStatus::Object => Epoch(copy.epoch),
+        let read = ReadHints(Read::new(located.target(), None));
+        let reply = self.inner.peers.traced(located.trace).call(store, &read, timeout).await;
+        let epoch = match &reply {
+            Ok(copy) if copy.held() == CopyStatus::Same => return (ReplicaReply::NoVote(NoVote::Failed), nothing),
+            Ok(copy) if copy.held() == CopyStatus::Object => Epoch(copy.epoch),
             _ => nothing,
         };
-        (reply_of_body(body), epoch)
+        (reply_of_call(reply), epoch)
     }
 
     /// Reads with a sloppy quorum: merges in the fallbacks' hints and counts fallbacks in place of down owners.

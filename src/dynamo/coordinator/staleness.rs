@@ -9,10 +9,10 @@ use futures_util::future::join_all;
 
 use super::object_route::ObjectRoute;
 use super::operation::CoordinatedRead;
-use super::replies::reply_of_body;
+use super::replies::reply_of_call;
 use super::state::Coordinator;
 use crate::platform::metrics::ReadSample;
-use crate::platform::transport::messages::{Read, RequestBody};
+use crate::platform::transport::messages::Read;
 use crate::protocol::causality::{Dot, MergeRules, Object};
 use crate::protocol::quorum::{Level, ReplicaReply, Requirement};
 use crate::protocol::types::{ObjectId, StoreId, Wall};
@@ -73,9 +73,8 @@ impl Coordinator {
     }
 
     async fn query_copy(&self, located: &ObjectRoute, store: StoreId, have: Option<Bytes>) -> ReplicaReply {
-        let read = RequestBody::Read(Read::new(located.target(), have));
-        let reply = self.inner.peers.call(store, read, located.snapshot.read_version(), QUERY_TIMEOUT).await;
-        reply_of_body(reply.ok().and_then(|reply| reply.into_body()))
+        let (read, version) = (Read::new(located.target(), have), located.snapshot.read_version());
+        reply_of_call(self.inner.peers.call_in(store, read, version, Vec::new(), QUERY_TIMEOUT).await)
     }
 }
 

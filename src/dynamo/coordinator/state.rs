@@ -23,8 +23,8 @@ use crate::dynamo::replica::{Place, Replica, ReplicaError};
 use crate::kv::{Error, ErrorCode};
 use crate::platform::env::{Env, rare_paths};
 use crate::platform::metrics::Metrics;
-use crate::platform::transport::CallError;
-use crate::platform::transport::messages::{Reply, RequestBody};
+use crate::platform::transport::RpcError;
+use crate::platform::transport::messages::rpc::Rpc;
 use crate::protocol::causality::{MergeRules, RequestId};
 use crate::protocol::pacing::Budget;
 use crate::protocol::quorum::{Level, LevelError, Recorder, Requirement, Unavailable, requirement};
@@ -224,14 +224,14 @@ impl Coordinator {
     }
 
     /// Sends a write or a hint, which must count in every live layout.
-    pub(super) fn call_replica(
+    pub(super) fn call_replica<M: Rpc>(
         &self,
         located: &ObjectRoute,
         to: StoreId,
-        body: RequestBody,
+        message: M,
         budget: Duration,
-    ) -> impl Future<Output = Result<Reply, CallError>> + use<> {
-        self.inner.peers.traced(located.trace).call_in(to, body, located.version(), located.older_versions(), budget)
+    ) -> impl Future<Output = Result<M::Reply, RpcError>> + use<M> {
+        self.inner.peers.traced(located.trace).call_in(to, message, located.version(), located.older_versions(), budget)
     }
 
     pub(crate) fn idempotency_window(&self) -> Duration {

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::coordinator::state::Coordinator;
-use crate::dynamo::replica::{Place, ReplicaError};
+use crate::dynamo::peers::Caller;
+use crate::dynamo::replica::Place;
 use crate::platform::transport::Hello;
-use crate::platform::transport::messages::{RefusalCode, RefusalReply, Reply, ReplyBody, Target};
+use crate::platform::transport::messages::{RefusalCode, RefusalReply, Target};
 use crate::protocol::causality::MergeRules;
 use crate::protocol::ring::Layout;
 use crate::protocol::ring::validation::{LayoutRejection, LayoutRejectionReason};
@@ -23,6 +24,12 @@ impl Coordinator {
     pub(super) fn snapshot_for_peer(&self) -> Result<Arc<LayoutSnapshot>, RefusalReply> {
         let snapshot = self.inner.layout_manager.snapshot();
         snapshot.ok_or_else(|| RefusalReply::new(RefusalCode::Layout, "this node is not in a cluster yet"))
+    }
+
+    /// Fetches the caller's layouts if they are newer, and then checks it as [`Self::check_sender`] does.
+    pub(crate) async fn accept_caller(&self, caller: &Caller) -> Result<Arc<LayoutSnapshot>, RefusalReply> {
+        self.inner.layout_manager.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
+        self.check_sender(&caller.hello)
     }
 
     /// Returns the layout snapshot if the sender is a member of a live layout, or a guest.
@@ -45,8 +52,8 @@ impl Coordinator {
     }
 
     pub(crate) fn resolve_target(&self, layout: &Layout, target: Target) -> Result<ResolvedTarget, RefusalReply> {
-        let bucket = Bucket::or_hidden(&target.bucket).map_err(malformed_refusal)?;
-        let key = Key::new(target.key).map_err(malformed_refusal)?;
+        let bucket = Bucket::or_hidden(&target.bucket).map_err(RefusalReply::malformed)?;
+        let key = Key::new(target.key).map_err(RefusalReply::malformed)?;
         let id = ObjectId::new(bucket, key);
 
         let settings = layout.settings(&id.bucket);
@@ -56,10 +63,6 @@ impl Coordinator {
         let rules = settings.kind().merge_rules(self.inner.idempotency_window);
         let class = layout.class_of(settings);
         Ok(ResolvedTarget { id, place, rules, class })
-    }
-
-    pub(in crate::dynamo) fn layout_refusal_reply(&self, refusal: LayoutRejection) -> Reply {
-        refusal_reply(self.layout_refusal(refusal))
     }
 
     pub(crate) fn layout_refusal(&self, refusal: LayoutRejection) -> RefusalReply {
@@ -93,20 +96,4 @@ pub(super) fn check_generation(requested: u64, current: u64) -> Result<(), Refus
         RefusalCode::Layout,
         format!("bucket generation mismatch: this node has generation {current}"),
     ))
-}
-
-pub(super) fn malformed_refusal(detail: impl ToString) -> RefusalReply {
-    RefusalReply::new(RefusalCode::Malformed, detail.to_string())
-}
-
-pub(in crate::dynamo) fn malformed(detail: impl Into<String>) -> Reply {
-    Reply::refused(RefusalCode::Malformed, detail)
-}
-
-pub(in crate::dynamo) fn refusal_reply(refused: RefusalReply) -> Reply {
-    Reply::new(ReplyBody::Refused(refused))
-}
-
-pub(in crate::dynamo) fn replica_error_reply(error: &ReplicaError) -> Reply {
-    Reply::refused(error.refusal(), error.to_string())
 }

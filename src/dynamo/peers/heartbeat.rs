@@ -1,15 +1,17 @@
 //! Heartbeats: one task per member feeds the failure detector, and one further task marks silent members down and
 //! samples for degradation.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tracing::{info, warn};
 
+use super::calls::{Answer, answer_to};
 use super::{HEARTBEAT_EVERY, Inner, PeerFlags, PeerStatus, Peers};
 use crate::dynamo::replica::ClockPair;
-use crate::platform::transport::messages::{RefusalCode, ReplyBody, Request, RequestBody};
-use crate::platform::transport::{CallError, CallResponse, Hello};
+use crate::platform::transport::messages::{Heartbeat, RefusalCode, Request, RequestBody};
+use crate::platform::transport::{CallError, Hello, RpcError};
 use crate::protocol::types::{Mono, StoreId, Wall};
 
 /// Heartbeat timeout. Short enough that two consecutive losses do not mark a healthy member down.
@@ -43,6 +45,38 @@ impl Peers {
         self.detector().is_stuttering(self.inner.env.clock.now())
     }
 
+    pub(super) fn answer_heartbeat(&self, from: Arc<Hello>, progress: u64) -> Heartbeat {
+        let beat = self.build_heartbeat(from.store);
+        let now = self.inner.env.clock.now();
+        self.recognition().on_heartbeat(from.store, from.boot, PeerFlags::from_bits(beat.state), now);
+        if self.inner.still_joining.lock().remove(&from.store) {
+            self.inner.peer_joined.notify_waiters();
+        }
+
+        if self.inner.seen.is_new_progress(&from, progress) {
+            // Flush in the background, so that a slow disk does not make this node look down.
+            let inner = Arc::clone(&self.inner);
+            self.inner.env.tasks.spawn(async move {
+                // Disk failures are reported elsewhere, and the next heartbeat repeats the value.
+                let _ = inner.seen.record_progress(&inner.replica, &from, progress).await;
+            });
+        }
+        beat
+    }
+
+    fn build_heartbeat(&self, to: StoreId) -> Heartbeat {
+        let has_hints_for_recipient = self.inner.replica.hints().waiting(to).is_some();
+        let report = self.degradation().lock().report_for(to);
+        let time = self.clock().now();
+        Heartbeat {
+            wall_ms: time.wall.0,
+            state: PeerFlags { has_hints_for_recipient, ..**self.inner.flags.load() }.bits()
+                | report.bits()
+                | time.verdict.bits(),
+            progress: self.inner.replica.identity().progress(),
+        }
+    }
+
     /// Closes this node's connections permanently. It still marks its peers down afterwards, but logs no warning.
     pub(crate) async fn disconnect(&self) {
         self.inner.is_stopping.store(true, Ordering::Release);
@@ -66,7 +100,7 @@ async fn send_heartbeats(peers: Peers, store: StoreId, address: String) {
         let sent_wall = Wall(beat.wall_ms);
         let request = Request { head: peers.newest_layout_version(), ..Request::new(RequestBody::Heartbeat(beat)) };
         peers.degradation().lock().on_heartbeat_sent(store, sent);
-        let answer = transport.call(&address, Some(store), request, HEARTBEAT_TIMEOUT).await;
+        let answer = answer_to::<Heartbeat>(transport.call(&address, Some(store), request, HEARTBEAT_TIMEOUT).await);
 
         let now = env.clock.now();
         if !peers.is_heartbeat_target(store, &address) {
@@ -161,25 +195,25 @@ fn mark_down(peers: &Peers, store: StoreId, cause: DownCause, reason: &str) {
 async fn on_heartbeat_reply(
     peers: &Peers,
     store: StoreId,
-    answer: &CallResponse,
+    answer: &Answer<Heartbeat>,
     sent: Mono,
     sent_wall: Wall,
     now: Mono,
 ) {
-    if let Some(ReplyBody::Refused(refused)) = answer.reply.body()
+    if let Err(RpcError::Refused(refused)) = &answer.reply
         && refused.why() == RefusalCode::Ended
     {
         // The member knows this store at another address.
         peers.record_refusal(store, true);
         explain_unreached(peers, store, &refused.detail);
     }
-    let Some(ReplyBody::Alive(beat)) = answer.reply.body() else { return };
+    let Ok(beat) = &answer.reply else { return };
 
-    peers.record_peer_layout_version(&answer.from, answer.reply.head);
-    peers.record_member_lag(store, answer.reply.head);
+    peers.record_peer_layout_version(&answer.from, answer.newest_layout);
+    peers.record_member_lag(store, answer.newest_layout);
     peers.inner.distances.record(peers, store, now.since(sent));
     peers.inner.seen.record_heartbeat(store, answer.from.boot, now);
-    peers.inner.contact.on_heartbeat_reply(peers, store, sent, answer.reply.head);
+    peers.inner.contact.on_heartbeat_reply(peers, store, sent, answer.newest_layout);
     peers.clock().on_heartbeat_reply(store, ClockPair { mono: sent, wall: sent_wall }, now.since(sent), beat);
     peers.degradation().on_reply(peers, store, answer.from.boot, beat.state);
 

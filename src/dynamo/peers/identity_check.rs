@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use tracing::{error, warn};
 
-use super::Peers;
+use super::{Caller, Peers, StoreObservation};
 use crate::dynamo::replica::{ReplicaError, WriteBlockReason};
 use crate::platform::env::join::join_all;
-use crate::platform::transport::messages::{LastRunReply, LastRunRequest, RefusalCode, Reply, ReplyBody, RequestBody};
-use crate::platform::transport::{CallError, Rejection, RejectionCause};
+use crate::platform::transport::messages::{LastRunReply, LastRunRequest, RefusalCode, RefusalReply};
+use crate::platform::transport::{CallError, Rejection, RejectionCause, RpcError};
 use crate::protocol::causality::{PeerRunRecord, PreviousRun, StartupDecision, on_start};
 use crate::protocol::types::StoreId;
 
 /// Time a starting node waits for its peers before continuing under a new incarnation.
-pub(crate) const IDENTITY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+const IDENTITY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// One peer's record of this store.
 #[derive(Clone, Copy, Debug)]
@@ -49,18 +49,16 @@ impl CheckReply {
 }
 
 async fn query_peer(peers: &Peers, store: StoreId, remember: bool) -> CheckReply {
-    match peers
-        .call(store, RequestBody::Recall(LastRunRequest { remember }), 0, IDENTITY_CHECK_TIMEOUT)
-        .await
-        .map(Reply::into_body)
-    {
-        Ok(Some(ReplyBody::Recalled(record))) => CheckReply::Remembers(PeerRecord::from(&record)),
-        Ok(Some(ReplyBody::Refused(refused))) => match refused.why() {
+    match peers.call(store, &LastRunRequest { remember }, IDENTITY_CHECK_TIMEOUT).await {
+        Ok(record) => CheckReply::Remembers(PeerRecord::from(&record)),
+        Err(RpcError::Refused(refused)) => match refused.why() {
             RefusalCode::Ended => CheckReply::Refuses(Rejection::decode(refused.detail)),
             RefusalCode::NotOwner => CheckReply::NotMember,
             _ => CheckReply::NoAnswer,
         },
-        Err(CallError::Rejected(reason)) if rejects_untargeted_call(peers, store).await => CheckReply::Refuses(reason),
+        Err(RpcError::NotSent(CallError::Rejected(reason))) if rejects_untargeted_call(peers, store).await => {
+            CheckReply::Refuses(reason)
+        }
         _ => CheckReply::NoAnswer,
     }
 }
@@ -70,8 +68,8 @@ async fn query_peer(peers: &Peers, store: StoreId, remember: bool) -> CheckReply
 async fn rejects_untargeted_call(peers: &Peers, store: StoreId) -> bool {
     let Some(member) = peers.member(store) else { return false };
 
-    let query = RequestBody::Recall(LastRunRequest { remember: false });
-    let answer = peers.call_address(&peers.address_of(&member), query, IDENTITY_CHECK_TIMEOUT).await;
+    let query = LastRunRequest { remember: false };
+    let answer = peers.call_address(&peers.address_of(&member), None, &query, IDENTITY_CHECK_TIMEOUT).await;
     matches!(answer, Err(CallError::Rejected(_)))
 }
 
@@ -102,7 +100,7 @@ fn current_run(peers: &Peers) -> PreviousRun {
 impl Peers {
     /// Runs the startup identity check, which chooses the incarnation under which this node assigns versions.
     ///
-    /// Queries all members in parallel for up to [`IDENTITY_CHECK_TIMEOUT`], then has those that answered record this
+    /// Queries all members in parallel for up to `IDENTITY_CHECK_TIMEOUT`, then has those that answered record this
     /// run. The previous incarnation is kept only if a majority of the other members answer and record the run, and
     /// none contradicts it (`docs/decisions/0013`).
     ///
@@ -196,6 +194,63 @@ impl Peers {
         self.update_hello(|hello| (hello.generation, hello.incarnation) = (generation, incarnation));
         identity.unblock_writes(WriteBlockReason::WentBack);
         Ok(())
+    }
+}
+
+impl Peers {
+    /// Records whether a member rejects this node's identity. While one does and no peer is up, this node neither votes
+    /// nor assigns versions.
+    pub(super) fn record_refusal(&self, store: StoreId, refuses: bool) {
+        let mut refusing = self.inner.refusing.lock();
+        if refuses {
+            refusing.insert(store);
+        } else {
+            refusing.clear();
+        }
+
+        let me = self.hello().store;
+        let alone = !self.up().peers.iter().any(|(other, peer)| peer.up && *other != me);
+        let identity = self.inner.replica.identity();
+        if !refusing.is_empty() && alone {
+            identity.block_writes(WriteBlockReason::Impostor);
+        } else {
+            identity.unblock_writes(WriteBlockReason::Impostor);
+        }
+    }
+
+    /// Replies with the last recorded run of the caller's store. If `remember` is set, also records its current run.
+    pub(super) async fn serve_identity_check(
+        self,
+        caller: Caller,
+        LastRunRequest { remember }: LastRunRequest,
+    ) -> Result<LastRunReply, RefusalReply> {
+        // A non-member must not answer: a node on a copied directory would take the reply as a member's approval of
+        // its identity.
+        if !self.is_member(self.hello().store) {
+            return Err(RefusalReply::new(RefusalCode::NotOwner, "this process is not a member of the cluster"));
+        }
+        let from = &*caller.hello;
+        self.recognition().on_identity_check(from.store, from.boot, remember);
+
+        // A member that has missed the stop of its cluster must learn of it before it counts this node (I-ONE).
+        if remember
+            && let Some(older) = self.inner.handshakes.older_cluster.get()
+            && let Err(RpcError::NotSent(error) | RpcError::Unknown(error)) =
+                self.call(from.store, older, IDENTITY_CHECK_TIMEOUT).await
+        {
+            return Err(RefusalReply::new(RefusalCode::Overloaded, format!("cannot reach the caller: {error}")));
+        }
+
+        let before = self.last_run_of(from.store);
+        let noted = remember && self.inner.seen.record_run(&self.inner.replica, from).await.is_ok();
+        let now = self.inner.seen.get(from.store).unwrap_or_default();
+        let kept = noted && (now.generation, now.boot) == (from.generation, from.boot);
+        Ok(LastRunReply { kept, ..before })
+    }
+
+    pub(super) fn last_run_of(&self, store: StoreId) -> LastRunReply {
+        let StoreObservation { generation, boot, progress } = self.inner.seen.get(store).unwrap_or_default();
+        LastRunReply { known: generation > 0, generation, boot, progress, kept: false }
     }
 }
 

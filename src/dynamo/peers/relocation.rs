@@ -24,7 +24,7 @@ use crate::dynamo::replica::ReplicaError;
 use crate::platform::env::join::join_all;
 use crate::platform::storage::{Keyspace, meta_keys};
 use crate::platform::transport::messages::addresses::{AnnounceMove, MoveReply, MoveVerdict, StoreAddress};
-use crate::platform::transport::messages::extension::{Extension, name_of};
+use crate::platform::transport::messages::rpc::NamedRpc;
 use crate::platform::transport::messages::{LastRunRequest, RefusalCode, Reply, Request, RequestBody};
 use crate::platform::transport::{CallError, Hello};
 use crate::protocol::ring::Member;
@@ -82,8 +82,8 @@ impl Peers {
 
     /// Returns the identity of the process that answers for `store` at `address`, whether or not it is a member.
     pub(crate) async fn ping(&self, address: &str, store: StoreId) -> Result<Arc<Hello>, CallError> {
-        let query = RequestBody::Recall(LastRunRequest { remember: false });
-        Ok(self.call_store_at(address, Some(store), query, PING_TIMEOUT).await?.from)
+        let query = LastRunRequest { remember: false };
+        Ok(self.call_address(address, Some(store), &query, PING_TIMEOUT).await?.from)
     }
 
     /// Records that the member now runs on this directory. Call it after [`MoveAnnouncer::resync_if_unclean`]. Does
@@ -120,7 +120,7 @@ impl Peers {
         // The handshake has already refused callers that do not claim to be the member.
         let refuses = address != from.peer_address
             && claims_to_be(member, from)
-            && request.ask.as_ref().and_then(name_of) != Some(AnnounceMove::NAME);
+            && request.ask.as_ref().map(RequestBody::name) != Some(AnnounceMove::NAME);
         if !refuses {
             return None;
         }
@@ -291,8 +291,12 @@ impl MoveAnnouncer {
     async fn send(&self, targets: BTreeSet<String>, commit: bool) -> BTreeMap<String, MoveReply> {
         let message = AnnounceMove { commit };
         let calls: Vec<_> =
-            targets.iter().map(|at| self.peers.send_to_address(at, &message, ANNOUNCE_TIMEOUT)).collect();
+            targets.iter().map(|at| self.peers.call_address(at, None, &message, ANNOUNCE_TIMEOUT)).collect();
         let replies = join_all(calls).await;
-        targets.into_iter().zip(replies).filter_map(|(address, reply)| Some((address, reply.ok()?))).collect_map()
+        targets
+            .into_iter()
+            .zip(replies)
+            .filter_map(|(address, answer)| Some((address, answer.ok()?.reply.ok()?)))
+            .collect_map()
     }
 }

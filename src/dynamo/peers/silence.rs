@@ -9,7 +9,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use super::{Peers, Rank};
-use crate::platform::transport::messages::extension::Extension;
+use crate::platform::transport::messages::rpc::NamedRpc;
 use crate::protocol::types::StoreId;
 
 /// Time without any reply after which a peer counts as silent, beyond two round trips.
@@ -20,7 +20,7 @@ const CHEAP_ROUND_TRIP: Duration = Duration::from_millis(5);
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Ping {}
 
-impl Extension for Ping {
+impl NamedRpc for Ping {
     const NAME: &'static str = "ping";
     type Reply = ();
 }
@@ -62,7 +62,7 @@ impl Silence<'_> {
 
     async fn answers_ping(self, peer: StoreId, timeout: Duration) -> bool {
         // A refusal is an answer too.
-        let _ = self.0.send(peer, &Ping {}, timeout).await;
+        let _ = self.0.call(peer, &Ping {}, timeout).await;
         self.has_just_replied(peer)
     }
 

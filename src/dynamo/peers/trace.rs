@@ -11,7 +11,7 @@ use tracing::{Instrument, Level, Span, trace, trace_span};
 use super::Peers;
 use crate::platform::env::{BoxFuture, Clock, Env};
 use crate::platform::request::{OpenSpan, RequestContext};
-use crate::platform::transport::messages::{Reply, ReplyBody, Request, RequestBody, extension};
+use crate::platform::transport::messages::{Reply, ReplyBody, Request, RequestBody};
 use crate::platform::transport::{CallError, CallResponse, Hello};
 use crate::protocol::quorum::ReplicaResult;
 use crate::protocol::types::{Bucket, Mono, TraceId};
@@ -23,26 +23,8 @@ pub(crate) fn is_on() -> bool {
 }
 
 /// Returns the name of a request in logs and spans.
-pub(super) fn verb_of(request: &Request) -> &str {
-    request.ask.as_ref().map_or("other", |body| extension::name_of(body).unwrap_or(core_verb(body)))
-}
-
-/// Returns the name of a request that is no extension.
-pub(super) const fn core_verb(body: &RequestBody) -> &'static str {
-    match body {
-        RequestBody::Read(_) => "read",
-        RequestBody::Write(_) | RequestBody::Writes(_) => "write",
-        RequestBody::HandedRead(_) => "coordinate a read",
-        RequestBody::HandedWrite(_) => "coordinate a write",
-        RequestBody::Keep(_) => "store a hint",
-        RequestBody::List(_) => "list",
-        RequestBody::ReadKept(_) => "read hints",
-        RequestBody::Recall(_) => "check a data directory",
-        RequestBody::Layouts(_) => "fetch layouts",
-        RequestBody::Decide(_) => "agree on a layout",
-        RequestBody::Buckets(_) => "exchange bucket settings",
-        _ => "other",
-    }
+fn verb_of(request: &Request) -> &str {
+    request.ask.as_ref().map_or("other", RequestBody::name)
 }
 
 /// Returns how a call ended, for a request's timeline.

@@ -22,7 +22,7 @@ use futures_util::StreamExt;
 use tokio::sync::{Mutex as Turn, MutexGuard as TurnGuard};
 use tracing::{debug, info, warn};
 
-use super::error::{RepairError, accepted};
+use super::error::RepairError;
 use super::gc::Reaper;
 use super::marks::Marks;
 use super::pacer::Priority;
@@ -38,7 +38,8 @@ use crate::platform::env::join::join_all;
 use crate::platform::metrics::Metrics;
 use crate::platform::transport::messages::gc::GcRequest;
 use crate::platform::transport::messages::merkle::{CompareRoots, Descend};
-use crate::platform::transport::messages::{CopyStatus, Read, ReplyBody, RequestBody, Write};
+use crate::platform::transport::messages::rpc::Rpc;
+use crate::platform::transport::messages::{CopyStatus, Read, Write};
 use crate::protocol::causality::digest_of_record;
 use crate::protocol::gc::Epoch;
 use crate::protocol::merkle::{CompareParams, Difference, Exchange, FingerprintWidth, Root, Roots, RootsReply, Walk};
@@ -545,11 +546,7 @@ impl Comparison<'_> {
             let roots: Vec<(PartitionId, Root)> = trees.iter().map(|(at, tree)| (*at, tree.root())).collect();
             let Some(request) = Roots::of(params, &roots).into_iter().next() else { return Ok(Default::default()) };
 
-            let body = RequestBody::CompareRoots(CompareRoots::from(&request));
-            let ReplyBody::RootsCompared(reply) = self.call_peer(body).await? else {
-                return Err(RepairError::UnexpectedReply);
-            };
-
+            let reply = self.call_peer(CompareRoots::from(&request)).await?;
             match reply.read() {
                 // The peer has entered a later expiry hour, which changes the roots. Retry with its hour.
                 Some(RootsReply::Later(first)) if first > params.first => params.first = first,
@@ -594,10 +591,7 @@ impl Comparison<'_> {
             let Some(request) = walk.build_request(&read) else { continue };
             drop(read);
 
-            let ReplyBody::Descended(reply) = self.call_peer(RequestBody::Descend(Descend::from(&request))).await?
-            else {
-                return Err(RepairError::UnexpectedReply);
-            };
+            let reply = self.call_peer(Descend::from(&request)).await?;
             let reply = reply.read().ok_or_else(|| invalid_reply("malformed Merkle tree nodes"))?;
             let mut found = walk.handle_reply(reply).map_err(invalid_reply)?;
 
@@ -649,7 +643,7 @@ impl Comparison<'_> {
     async fn exchange_gc_epochs(&self, partition: PartitionId) {
         let replica = &self.worker.inner.replica;
         let request = GcRequest::status_query(partition.0, replica.gc().sealed(partition));
-        if let Ok(ReplyBody::Collected(status)) = self.call_peer(RequestBody::Collect(request)).await
+        if let Ok(status) = self.call_peer(request).await
             && replica.gc().missed_sealed_epoch(partition, Epoch(status.sealed))
             && let Err(error) = replica.gc().flag_rollback(partition).await
         {
@@ -690,18 +684,12 @@ impl Comparison<'_> {
             let _guard = self.begin_write(&record).await?;
             let write = Write { target: target.clone(), record, epoch, flush: false, repair: true };
             // Still fetch the peer's copy if it cannot accept writes.
-            refused = match self.call_peer(RequestBody::Write(write)).await {
-                Ok(ReplyBody::Written(_)) => None,
-                Ok(_) => Some(RepairError::UnexpectedReply),
-                Err(reason) => Some(reason),
-            };
+            refused = self.call_peer(write).await.err();
         }
 
         if difference.exchange != Exchange::Send {
             let read = Read::for_recovery(target.clone(), sent);
-            let ReplyBody::Copy(copy) = self.call_peer(RequestBody::Read(read)).await? else {
-                return Err(RepairError::UnexpectedReply);
-            };
+            let copy = self.call_peer(read).await?;
             if let (CopyStatus::Object, Some(record)) = (copy.held(), copy.record) {
                 bytes = Some(bytes.unwrap_or(0) + record.len() as u64);
                 let _guard = self.begin_write(&record).await?;
@@ -726,11 +714,11 @@ impl Comparison<'_> {
         Ok(guard)
     }
 
-    async fn call_peer(&self, body: RequestBody) -> Result<ReplyBody, RepairError> {
+    async fn call_peer<M: Rpc>(&self, message: M) -> Result<M::Reply, RepairError> {
         let Inner { peers, layout_manager, .. } = &*self.worker.inner;
         let version = self.snapshot.newest().version();
-        let call = peers.call(self.peer, body, version, RPC_TIMEOUT);
-        accepted(yield_to_layout_change(layout_manager, peers, self.peer, version, call).await)
+        let call = peers.call_in(self.peer, message, version, Vec::new(), RPC_TIMEOUT);
+        Ok(yield_to_layout_change(layout_manager, peers, self.peer, version, call).await?)
     }
 }
 

@@ -193,7 +193,7 @@ impl Archives {
     async fn announce(&self, records: Vec<ArchiveRecord>) {
         let message = ArchiveRecords { records };
         let sent: Vec<_> =
-            self.others().into_iter().map(|store| self.peers.send(store, &message, SEND_TIMEOUT)).collect();
+            self.others().into_iter().map(|store| self.peers.call(store, &message, SEND_TIMEOUT)).collect();
         join_all(sent).await;
     }
 
@@ -219,7 +219,7 @@ impl Archives {
             let others = self.others();
             if !others.is_empty() && !table.records.is_empty() {
                 let store = others[self.env.entropy.below(others.len() as u64) as usize];
-                let _repeated_later = self.peers.send(store, &table, SEND_TIMEOUT).await;
+                let _repeated_later = self.peers.call(store, &table, SEND_TIMEOUT).await;
             }
         }
     }

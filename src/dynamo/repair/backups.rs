@@ -112,7 +112,7 @@ impl Backups {
         let reply = if member.store == layouts.me {
             read_local(&self.replica, &self.pacer, request).await
         } else {
-            self.peers.send(member.store, &request, READ_TIMEOUT).await.map_err(|error| {
+            self.peers.call(member.store, &request, READ_TIMEOUT).await.map_err(|error| {
                 Error::refused(ErrorCode::NotServing, format!("cannot read the snapshot on {name}: {error}"))
             })?
         };
@@ -136,7 +136,7 @@ impl Backups {
 
         let Some(layouts) = self.layouts.snapshot() else { return };
         let sent: Vec<_> =
-            layouts.other_members().map(|member| self.peers.send(member.store, &completed, ANNOUNCE_TIMEOUT)).collect();
+            layouts.other_members().map(|member| self.peers.call(member.store, &completed, ANNOUNCE_TIMEOUT)).collect();
         join_all(sent).await;
     }
 }

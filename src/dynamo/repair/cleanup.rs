@@ -27,7 +27,7 @@ use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
 use crate::platform::storage::Keyspace;
 use crate::platform::transport::messages::layouts::ListDigests;
-use crate::platform::transport::messages::{RefusalCode, ReplyBody, RequestBody, Write};
+use crate::platform::transport::messages::{RefusalCode, Write};
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::sync::placements;
 use crate::protocol::types::{Bucket, Digest, PartitionId, StoreId};
@@ -244,7 +244,7 @@ impl CleanupWorker {
             sources.sort_by_key(|source| up.rank(*source));
             for source in sources {
                 let Some(to) = unmatched.keys().next_back().cloned() else { break };
-                let matched = self.matching_objects(snapshot, source, partition, after, &to, &unmatched).await;
+                let matched = self.matching_objects(source, partition, after, &to, &unmatched).await;
                 for stored in matched.unwrap_or_default() {
                     covered.extend(unmatched.remove_entry(&stored));
                 }
@@ -281,20 +281,16 @@ impl CleanupWorker {
 
             let write = Write { target: target_of(&id, generation), record, epoch, flush: true, repair: true };
             let version = snapshot.newest().version();
-            let sent = owners
-                .iter()
-                .map(|owner| self.peers.call(*owner, RequestBody::Write(write.clone()), version, RPC_TIMEOUT));
-            let response: Vec<ReplyBody> =
-                join_all(sent).await.into_iter().filter_map(|reply| reply.ok()?.into_body()).collect();
+            let sent =
+                owners.iter().map(|owner| self.peers.call_in(*owner, write.clone(), version, Vec::new(), RPC_TIMEOUT));
+            let replies = join_all(sent).await;
 
             // GC waits for cleanup, so data older than a sealed epoch was already handed off and has reappeared through
             // a rollback.
             let is_sealed =
-                |reply: &ReplyBody| matches!(reply, ReplyBody::Refused(it) if it.why() == RefusalCode::Sealed);
-            let is_merged =
-                |reply: &&ReplyBody| matches!(reply, ReplyBody::Written(ack) if ack.layouts.contains(&version));
-            let merged = response.iter().filter(is_merged).count();
-            if merged <= owners.len() / 2 && !response.iter().any(is_sealed) {
+                replies.iter().any(|reply| matches!(reply, Err(error) if error.refusal() == Some(RefusalCode::Sealed)));
+            let merged = replies.iter().flatten().filter(|ack| ack.layouts.contains(&version)).count();
+            if merged <= owners.len() / 2 && !is_sealed {
                 return Err(RepairError::NoMajority { merged, owners: owners.len() });
             }
             covered.push((stored, digest));
@@ -305,7 +301,6 @@ impl CleanupWorker {
     /// Returns the `wanted` keys in `(after, to]` that a replica has with the same digest, or `None` on failure.
     async fn matching_objects(
         &self,
-        snapshot: &LayoutSnapshot,
         owner: StoreId,
         partition: PartitionId,
         after: &Bytes,
@@ -316,9 +311,7 @@ impl CleanupWorker {
         let mut after = after.clone();
         loop {
             let list = ListDigests { partition: partition.0, after, to: to.clone(), most: 2 * LIST as u32 };
-            let version = snapshot.newest().version();
-            let reply = self.peers.call(owner, RequestBody::ListDigests(list), version, RPC_TIMEOUT).await.ok()?;
-            let Some(ReplyBody::Digests(digests)) = reply.into_body() else { return None };
+            let digests = self.peers.call(owner, &list, RPC_TIMEOUT).await.ok()?;
             for item in digests.entries {
                 if Digest::from_slice(&item.digest).is_some_and(|digest| wanted.get(&item.stored) == Some(&digest)) {
                     matched.push(item.stored);

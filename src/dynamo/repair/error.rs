@@ -3,8 +3,7 @@
 use thiserror::Error;
 
 use crate::dynamo::replica::ReplicaError;
-use crate::platform::transport::CallError;
-use crate::platform::transport::messages::{Reply, ReplyBody};
+use crate::platform::transport::RpcError;
 use crate::protocol::types::PartitionId;
 
 /// The reason a repair step did not finish. Workers log it, show it in their status and retry later.
@@ -13,7 +12,7 @@ pub(super) enum RepairError {
     #[error(transparent)]
     Replica(#[from] ReplicaError),
     #[error(transparent)]
-    Call(#[from] CallError),
+    Call(RpcError),
     /// Another error, attributed to the named peer.
     #[error("{0}: {1}")]
     Peer(String, Box<Self>),
@@ -21,8 +20,6 @@ pub(super) enum RepairError {
     Multiple(Vec<Self>),
     #[error("the request was refused: {0}")]
     Refused(String),
-    #[error("the peer sent an unexpected reply")]
-    UnexpectedReply,
     #[error("the peer sent an invalid reply: {0}")]
     InvalidReply(String),
     #[error("this node is not in a cluster")]
@@ -89,10 +86,8 @@ pub(super) enum RepairError {
     MajorityNeedsRecovery { partition: PartitionId, names: String },
 }
 
-/// Returns the body of a peer's reply, unless the call failed or was refused.
-pub(super) fn accepted(reply: Result<Reply, CallError>) -> Result<ReplyBody, RepairError> {
-    match reply?.into_body() {
-        Some(ReplyBody::Refused(refused)) => Err(RepairError::Refused(refused.detail)),
-        body => body.ok_or(RepairError::UnexpectedReply),
+impl From<RpcError> for RepairError {
+    fn from(error: RpcError) -> Self {
+        if let RpcError::Refused(refusal) = error { Self::Refused(refusal.detail) } else { Self::Call(error) }
     }
 }

@@ -47,7 +47,6 @@ use crate::dynamo::replica::{BucketFn, GcCandidates, Replica, ReplicaError, UNUS
 use crate::platform::env::{Env, bugs};
 use crate::platform::metrics::Metrics;
 use crate::platform::transport::messages::gc::{GcReply, GcRequest, GcRequestStep};
-use crate::platform::transport::messages::{ReplyBody, RequestBody};
 use crate::protocol::gc::{
     Epoch, GcCandidate, GcDriver, GcPlan, GcRound, GcRoundId, GcStage, GcStatus, GcStep, MAX_GC_ROUNDS,
     MAX_KEYS_PER_ROUND, plan,
@@ -501,12 +500,7 @@ impl Reaper {
             return Ok(execute_gc_step(replica, snapshot, |store| up.is_up(store), request).await?);
         }
 
-        let call = peers.call(store, RequestBody::Collect(request), snapshot.newest().version(), RPC_TIMEOUT);
-        match call.await.map_err(|error| held_up(store, error.to_string()))?.into_body() {
-            Some(ReplyBody::Collected(response)) => Ok(response),
-            Some(ReplyBody::Refused(refused)) => Err(held_up(store, refused.detail)),
-            _ => Err(held_up(store, "it sent an unexpected reply")),
-        }
+        peers.call(store, &request, RPC_TIMEOUT).await.map_err(|error| held_up(store, error.detail()))
     }
 }
 

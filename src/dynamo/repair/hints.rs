@@ -44,7 +44,8 @@ use crate::dynamo::replica::{
 use crate::platform::env::join::join_all;
 use crate::platform::env::{Env, Pages, bugs};
 use crate::platform::metrics::{HintDropReason, Metrics};
-use crate::platform::transport::messages::{RefusalCode, ReplyBody, Write};
+use crate::platform::transport::RpcError;
+use crate::platform::transport::messages::{RefusalCode, Write};
 use crate::protocol::causality::{MergeRules, decode_object, digest_of_record, encode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::pacing::{AdaptiveWindow, Backoff};
@@ -825,17 +826,17 @@ impl Delivery<'_> {
         let sent = yield_to_layout_change(layout_manager, peers, to, self.snapshot.newest().version(), sent);
 
         let layout_mismatch = match sent.await {
-            Ok(Some(ReplyBody::Written(written))) if self.write.flush && !written.flushed => {
+            Ok(written) if self.write.flush && !written.flushed => {
                 return Err(DeliveryError::Key("the target accepted the write but did not flush it".into()));
             }
-            Ok(Some(ReplyBody::Written(written))) => {
+            Ok(written) => {
                 let needed = layouts_owning(self.snapshot, self.place.partition, &self.id, to);
                 if needed.iter().all(|version| written.layouts.contains(version)) {
                     return Ok(());
                 }
                 "the target has dropped a layout that is still live on this node".to_owned()
             }
-            Ok(Some(ReplyBody::Refused(refused))) => match refused.why() {
+            Err(RpcError::Refused(refused)) => match refused.why() {
                 RefusalCode::Layout | RefusalCode::NotOwner => refused.detail,
                 // These affect only this key. The next round reads it again, under a newer GC epoch if need be.
                 RefusalCode::Syncing | RefusalCode::Damaged | RefusalCode::Malformed | RefusalCode::Sealed => {
@@ -843,7 +844,6 @@ impl Delivery<'_> {
                 }
                 _ => return Err(DeliveryError::Owner(refused.detail)),
             },
-            Ok(_) => return Err(DeliveryError::Key("the target sent an unexpected reply".into())),
             Err(error) => return Err(DeliveryError::Owner(error.to_string())),
         };
 

@@ -27,7 +27,7 @@ use bytes::Bytes;
 use tracing::{debug, info, warn};
 
 use self::cursors::Cursors;
-use super::error::{RepairError, accepted};
+use super::error::RepairError;
 use super::failures::Failures;
 use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, NodeContext};
@@ -35,9 +35,10 @@ use crate::dynamo::peers::{Peers, Rank, target_of};
 use crate::dynamo::replica::{MergeCause, MergeRequest, Place, Quarantined, Replica, ReplicaError, name_of};
 use crate::platform::env::join::join_all;
 use crate::platform::env::{Env, bugs};
-use crate::platform::transport::CallError;
+use crate::platform::transport::RpcError;
+use crate::platform::transport::messages::rpc::Rpc;
 use crate::platform::transport::messages::{
-    BarrierRequest, CopyStatus, Fetch, Page, PageEntry, Read, RefusalCode, Reply, ReplyBody, RequestBody, Target,
+    BarrierRequest, CopyStatus, Fetch, Page, PageEntry, Read, RefusalCode, Target,
 };
 use crate::protocol::causality::{Object, decode_object, encode_object};
 use crate::protocol::gc::Epoch;
@@ -268,16 +269,14 @@ impl RecoveryWorker {
             return others.into_iter().map(|store| (store, Ok(()))).collect();
         }
 
-        let version = self.layout_manager.newest_version();
-        let query = async |store: StoreId| {
+        let query = async |store: StoreId| -> Result<(), RepairError> {
             let mut until = 0;
             loop {
-                let settle = RequestBody::Settle(BarrierRequest { partition: partition.0, until });
-                match self.accept_reply(store, self.peers.call(store, settle, version, RPC_TIMEOUT).await)? {
-                    ReplyBody::Settled(settled) if settled.counting => until = settled.until,
-                    ReplyBody::Settled(_) => return Ok(()),
-                    _ => return Err(self.peer_error(store, RepairError::UnexpectedReply)),
+                let barrier = self.call(store, &BarrierRequest { partition: partition.0, until }).await?;
+                if !barrier.counting {
+                    return Ok(());
                 }
+                until = barrier.until;
             }
         };
         let settled = join_all(others.iter().map(|store| query(*store))).await;
@@ -319,9 +318,9 @@ impl RecoveryWorker {
         RepairError::Peer(self.layout_manager.name(store), Box::new(error))
     }
 
-    /// Like [`accepted`], but names the peer in the error.
-    fn accept_reply(&self, from: StoreId, reply: Result<Reply, CallError>) -> Result<ReplyBody, RepairError> {
-        accepted(reply).map_err(|error| self.peer_error(from, error))
+    /// Calls a peer, and names it in the error.
+    async fn call<M: Rpc>(&self, store: StoreId, message: &M) -> Result<M::Reply, RepairError> {
+        self.peers.call(store, message, RPC_TIMEOUT).await.map_err(|error| self.peer_error(store, error.into()))
     }
 
     fn live(&self) -> Vec<u64> {
@@ -399,12 +398,7 @@ impl RecoveryWorker {
         // The local copy may be unreadable.
         let inventory = self.replica.recovery().inventory(partition, after.clone(), PAGE as usize).await;
         let held = inventory.map(|(inventory, _)| inventory.encode()).unwrap_or_default();
-        let fetch = Fetch { partition: partition.0, after, max_bytes: PAGE, held };
-        let version = self.newest()?.version();
-        match self.accept_reply(from, self.peers.call(from, RequestBody::Fetch(fetch), version, RPC_TIMEOUT).await)? {
-            ReplyBody::Page(page) => Ok(page),
-            _ => Err(self.peer_error(from, RepairError::UnexpectedReply)),
-        }
+        self.call(from, &Fetch { partition: partition.0, after, max_bytes: PAGE, held }).await
     }
 
     /// Merges a replica's whole copy of a partition, even if that copy is unsynced.
@@ -543,11 +537,8 @@ impl RecoveryWorker {
     }
 
     async fn read_from_peer(&self, store: StoreId, target: Target) -> PeerCopy {
-        let read = Read::for_recovery(target, None);
-        let version = self.layout_manager.newest_version();
-        match self.peers.call(store, RequestBody::Read(read), version, RPC_TIMEOUT).await.map(|reply| reply.into_body())
-        {
-            Ok(Some(ReplyBody::Copy(copy))) => {
+        match self.peers.call(store, &Read::for_recovery(target, None), RPC_TIMEOUT).await {
+            Ok(copy) => {
                 let epoch = [Epoch(copy.epoch), Epoch(copy.sealed)];
                 match (copy.held(), copy.record.map(decode_object)) {
                     (CopyStatus::Object, Some(Ok(object))) => PeerCopy::Object(object, epoch),
@@ -555,7 +546,7 @@ impl RecoveryWorker {
                     _ => PeerCopy::Unknown,
                 }
             }
-            Ok(Some(ReplyBody::Refused(refused))) if refused.why() == RefusalCode::Damaged => PeerCopy::Damaged,
+            Err(RpcError::Refused(refused)) if refused.why() == RefusalCode::Damaged => PeerCopy::Damaged,
             _ => PeerCopy::Unknown,
         }
     }

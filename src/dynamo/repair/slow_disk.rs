@@ -4,7 +4,7 @@
 
 use crate::dynamo::cluster::LayoutManager;
 use crate::dynamo::peers::Peers;
-use crate::platform::transport::CallError;
+use crate::platform::transport::{CallError, RpcError};
 use crate::protocol::membership::degradation::Cause;
 use crate::protocol::types::StoreId;
 
@@ -14,8 +14,8 @@ pub(super) async fn yield_to_layout_change<T>(
     peers: &Peers,
     peer: StoreId,
     version: u64,
-    call: impl Future<Output = Result<T, CallError>>,
-) -> Result<T, CallError> {
+    call: impl Future<Output = Result<T, RpcError>>,
+) -> Result<T, RpcError> {
     let mut changes = layouts.changes();
     let delays_change = || {
         peers.up().degradation(peer) == Some(Cause::SlowDisk)
@@ -25,6 +25,6 @@ pub(super) async fn yield_to_layout_change<T>(
     tokio::select! {
         biased;
         reply = call => reply,
-        () = give_up => Err(CallError::TimedOut),
+        () = give_up => Err(CallError::TimedOut.into()),
     }
 }

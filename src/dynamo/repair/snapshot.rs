@@ -43,7 +43,6 @@ use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
 use crate::platform::metrics::Metrics;
 use crate::platform::transport::messages::snapshot::{SnapshotRequestStep, SnapshotStepReply, SnapshotStepRequest};
-use crate::platform::transport::messages::{ReplyBody, RequestBody};
 use crate::protocol::pacing::Backoff;
 use crate::protocol::ring::{Layout, Member};
 use crate::protocol::snapshot::{FORMAT, Manifest, MemberCopy, SnapshotDriver, SnapshotRoundId, SnapshotStep};
@@ -485,13 +484,7 @@ impl Snapshots {
             return self.env.timeout(RPC_TIMEOUT, reply).await.map_err(|_| RequestError::OwnDisk);
         }
 
-        let reply =
-            self.peers.call(store, RequestBody::Snapshot(request), layouts.newest().version(), RPC_TIMEOUT).await?;
-        match reply.into_body() {
-            Some(ReplyBody::Snapshot(response)) => Ok(response),
-            Some(ReplyBody::Refused(refused)) => Err(RequestError::Refused(refused.detail)),
-            _ => Err(RequestError::UnexpectedReply),
-        }
+        Ok(self.peers.call(store, &request, RPC_TIMEOUT).await?)
     }
 }
 

@@ -40,7 +40,7 @@ use crate::dynamo::replica::{
 use crate::platform::env::{Env, bugs};
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::Keyspace;
-use crate::platform::transport::messages::{Fetch, Page, PageEntry, ReplyBody, RequestBody};
+use crate::platform::transport::messages::{Fetch, Page, PageEntry};
 use crate::protocol::gc::{Epoch, GcStateTransfer};
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::sync::PendingTransfer;
@@ -371,7 +371,8 @@ impl Transfers {
             };
 
             let fetch = Fetch { partition: partition.0, after: after.clone(), max_bytes, held: inventory.encode() };
-            let page = self.fetch_page(source, layout, fetch).await?;
+            let page = self.inner.peers.call(source, &fetch, RPC_TIMEOUT).await;
+            let page = page.map_err(|error| TransferError::Failed(error.detail()))?;
 
             let bytes: u64 = page.entries.iter().map(|entry| entry.record.len() as u64).sum();
             let next = self.apply_page(&mut loader, partition, source, layout, after.is_empty(), page).await;
@@ -400,15 +401,6 @@ impl Transfers {
                     next
                 }
             };
-        }
-    }
-
-    async fn fetch_page(&self, source: StoreId, layout: u64, fetch: Fetch) -> Result<Page, TransferError> {
-        let reply = self.inner.peers.call(source, RequestBody::Fetch(fetch), layout, RPC_TIMEOUT).await;
-        match reply.map_err(TransferError::failed)?.into_body() {
-            Some(ReplyBody::Page(page)) => Ok(page),
-            Some(ReplyBody::Refused(refused)) => Err(TransferError::Failed(refused.detail)),
-            _ => Err(TransferError::failed("the source sent an unexpected reply")),
         }
     }
 

@@ -5,7 +5,7 @@ use thiserror::Error;
 use super::WriteBlockReason;
 use crate::platform::metrics::Breach;
 use crate::platform::storage::StorageError;
-use crate::platform::transport::messages::RefusalCode;
+use crate::platform::transport::messages::{RefusalCode, RefusalReply};
 use crate::protocol::causality::mergeable::Rejection;
 use crate::protocol::gc::StaleEpochError;
 
@@ -94,6 +94,12 @@ pub enum ReplicaError {
         /// The size limit in bytes.
         most: usize,
     },
+}
+
+impl From<ReplicaError> for RefusalReply {
+    fn from(error: ReplicaError) -> Self {
+        Self::new(error.refusal(), error.to_string())
+    }
 }
 
 impl ReplicaError {

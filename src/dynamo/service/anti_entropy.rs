@@ -10,28 +10,40 @@ use std::collections::BTreeMap;
 use tracing::warn;
 
 use super::DataService;
-use crate::dynamo::coordinator::validation::replica_error_reply;
+use crate::dynamo::peers::Caller;
 use crate::dynamo::replica::ReplicaError;
+use crate::platform::transport::messages::RefusalReply;
 use crate::platform::transport::messages::merkle::{CompareRoots, Descend, Descended, RootsCompared};
-use crate::platform::transport::messages::{Reply, ReplyBody};
 use crate::protocol::merkle::{MerkleReply, MerkleResponder, Root, Roots, RootsReply, answer_roots};
 use crate::protocol::types::PartitionId;
 
 impl DataService {
-    pub(super) async fn serve_compare_roots(&self, request: &CompareRoots) -> Reply {
+    /// Accepts a caller whose newest layout is that of this node.
+    async fn accept_comparison(&self, caller: &Caller) -> Result<(), RefusalReply> {
+        let snapshot = self.coordinator.accept_caller(caller).await?;
+        if caller.newest_layout != snapshot.newest().version() {
+            return Err(self.coordinator.layout_refusal(snapshot.view().reject_outdated()));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn serve_compare_roots(
+        self,
+        caller: Caller,
+        request: CompareRoots,
+    ) -> Result<RootsCompared, RefusalReply> {
+        self.accept_comparison(&caller).await?;
+
         let compared = match request.read() {
             None => RootsReply::Malformed,
             Some(roots) => {
-                let stored = match self.roots(&roots).await {
-                    Ok(stored) => stored,
-                    Err(error) => return replica_error_reply(&error),
-                };
+                let stored = self.roots(&roots).await?;
                 answer_roots(&roots, self.node().replica.recovery().first_hour(), |partition| {
                     stored.get(&partition).copied()
                 })
             }
         };
-        Reply::new(ReplyBody::RootsCompared(RootsCompared::from(&compared)))
+        Ok(RootsCompared::from(&compared))
     }
 
     /// Returns the local Merkle roots of the requested partitions, omitting those that are unavailable.
@@ -46,8 +58,10 @@ impl DataService {
         Ok(trees.into_iter().map(|(partition, tree)| (partition, tree.root())).collect())
     }
 
-    pub(super) async fn serve_descend(&self, request: &Descend) -> Reply {
-        let respond = |reply: &MerkleReply| Reply::new(ReplyBody::Descended(Descended::from(reply)));
+    pub(super) async fn serve_descend(self, caller: Caller, request: Descend) -> Result<Descended, RefusalReply> {
+        self.accept_comparison(&caller).await?;
+
+        let respond = |reply: &MerkleReply| Ok(Descended::from(reply));
         let Some(request) = request.read() else { return respond(&MerkleReply::Malformed) };
         let mut responder = match MerkleResponder::new(&request, self.node().replica.recovery().first_hour()) {
             Ok(responder) => responder,
@@ -58,9 +72,7 @@ impl DataService {
             let partition = wanted.partition;
             let read = match self.node().replica.recovery().merkle_scan(wanted, &request.terms).await {
                 Ok(read) => read,
-                Err(error @ (ReplicaError::Stopping | ReplicaError::Overloaded)) => {
-                    return replica_error_reply(&error);
-                }
+                Err(error @ (ReplicaError::Stopping | ReplicaError::Overloaded)) => return Err(error.into()),
                 Err(error) => {
                     warn!(%partition, fault = %error, "cannot read a partition for anti-entropy; skipping it");
                     None

@@ -1,17 +1,14 @@
 //! Serves the pages, digests and quorum barriers that partition transfer, recovery and cleanup need.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 
 use super::DataService;
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::coordinator::state::Inner;
-use crate::dynamo::coordinator::validation::{malformed, replica_error_reply};
-use crate::dynamo::peers::target_of;
+use crate::dynamo::peers::{Caller, target_of};
 use crate::dynamo::replica::{Inventory, ReplicaError, name_of};
 use crate::platform::transport::messages::layouts::{Digests, ListDigests, WireKeyDigest};
-use crate::platform::transport::messages::{BarrierReply, BarrierRequest, Fetch, Page, PageEntry, Reply, ReplyBody};
+use crate::platform::transport::messages::{BarrierReply, BarrierRequest, Fetch, Page, PageEntry, RefusalReply};
 use crate::protocol::gc::GcStateTransfer;
 use crate::protocol::ring::holders::partition_owners;
 use crate::protocol::types::{Digest, PartitionId};
@@ -22,29 +19,36 @@ const MAX_DIGESTS_PER_PAGE: u32 = 10_000;
 
 impl DataService {
     /// Waits for this node's open quorums on a partition, so that a replica that took part in them can start recovery.
-    pub(super) async fn serve_quorum_barrier(&self, settle: BarrierRequest, budget: Duration) -> Reply {
+    pub(super) async fn serve_quorum_barrier(
+        self,
+        caller: Caller,
+        settle: BarrierRequest,
+    ) -> Result<BarrierReply, RefusalReply> {
+        self.coordinator.accept_caller(&caller).await?;
         let env = &self.node().env;
         let in_flight = self.node().layout_manager.in_flight();
         let partition = PartitionId(settle.partition);
         let until = if settle.until == 0 { in_flight.latest_sequence(partition) } else { settle.until };
 
         // Leave time for the reply to reach the caller.
-        let counted = env.timeout(budget / 2, in_flight.wait_for_quorums(partition, until)).await;
+        let counted = env.timeout(caller.budget / 2, in_flight.wait_for_quorums(partition, until)).await;
 
-        Reply::new(ReplyBody::Settled(BarrierReply { counting: counted.is_err(), until }))
+        Ok(BarrierReply { counting: counted.is_err(), until })
     }
 
     /// Returns a page of a partition for transfer or recovery, whether or not this node owns it.
-    pub(super) async fn serve_fetch(&self, snapshot: &LayoutSnapshot, fetch: Fetch) -> Reply {
+    pub(super) async fn serve_fetch(self, caller: Caller, fetch: Fetch) -> Result<Page, RefusalReply> {
+        let snapshot = self.coordinator.accept_caller(&caller).await?;
+        if caller.newest_layout < snapshot.newest().version() {
+            return Err(self.coordinator.layout_refusal(snapshot.view().reject_outdated()));
+        }
+
         // Take the acknowledged layout before reading the page: later writes also go to that layout's owners.
         let acked = snapshot.view().own().ack;
         let max = fetch.max_bytes.min(MAX_PAGE_BYTES) as usize;
-        let inventory = match Inventory::decode(&fetch.held) {
-            Ok(inventory) => inventory,
-            Err(error) => return malformed(error.to_string()),
-        };
+        let inventory = Inventory::decode(&fetch.held).map_err(RefusalReply::malformed)?;
         if fetch.partition >= snapshot.newest().grid().q() {
-            return malformed("the request names a partition that does not exist");
+            return Err(RefusalReply::malformed("the request names a partition that does not exist"));
         }
         let partition = PartitionId(fetch.partition);
         let replica = &self.node().replica;
@@ -52,14 +56,11 @@ impl DataService {
         // Take the epoch and GC state before reading the page, so that a concurrent seal causes the page to be
         // rejected.
         let epoch = replica.gc().epoch(partition).0;
-        let gc_state = if fetch.after.is_empty() { self.gc_state_to_send(snapshot, partition) } else { None };
+        let gc_state = if fetch.after.is_empty() { self.gc_state_to_send(&snapshot, partition) } else { None };
         let lesson = gc_state.map(|transfer| transfer.encode());
         let was_synced = replica.gc().counts_toward_quorum(partition);
 
-        let page = match replica.recovery().page(partition, fetch.after, max, inventory).await {
-            Ok(page) => page,
-            Err(error) => return replica_error_reply(&error),
-        };
+        let page = replica.recovery().page(partition, fetch.after, max, inventory).await?;
 
         let sealed = replica.gc().sealed(partition).0;
         // A gainer may have no other source, so it must wait until this copy has every write that it acknowledged.
@@ -70,7 +71,7 @@ impl DataService {
             .entries
             .iter()
             .filter_map(|(stored, record)| Some(PageEntry { target: target(stored)?, record: record.clone() }));
-        Reply::new(ReplyBody::Page(Page {
+        Ok(Page {
             entries: entries.collect(),
             next: page.next,
             epoch,
@@ -78,7 +79,7 @@ impl DataService {
             acked,
             sealed,
             lesson,
-        }))
+        })
     }
 
     /// Returns a partition's GC state. A sealed round is finished first, unless that needs an owner that is down.
@@ -94,7 +95,8 @@ impl DataService {
         }
     }
 
-    pub(super) async fn serve_digests(&self, list: ListDigests) -> Reply {
+    pub(super) async fn serve_digests(self, caller: Caller, list: ListDigests) -> Result<Digests, RefusalReply> {
+        self.coordinator.accept_caller(&caller).await?;
         let max = list.most.clamp(1, MAX_DIGESTS_PER_PAGE) as usize;
         let partition = PartitionId(list.partition);
         let listed = self.node().replica.upkeep().digests(partition, list.after, list.to, max).await;
@@ -102,20 +104,13 @@ impl DataService {
         // A copy that needs recovery must not confirm the caller's data: the caller could delete the last good copy.
         let health = self.node().replica.health();
         if !health.is_synced(partition) {
-            return replica_error_reply(&ReplicaError::Syncing);
+            return Err(ReplicaError::Syncing.into());
         }
 
-        let mut page = match listed {
-            Ok(page) => page,
-            Err(error) => return replica_error_reply(&error),
-        };
-
+        let mut page = listed?;
         page.entries.retain(|(stored, _)| !health.is_quarantined(stored));
         let to_wire =
             |(stored, digest): (Bytes, Digest)| WireKeyDigest { stored, digest: Bytes::copy_from_slice(&digest.0) };
-        Reply::new(ReplyBody::Digests(Digests {
-            entries: page.entries.into_iter().map(to_wire).collect(),
-            next: page.next,
-        }))
+        Ok(Digests { entries: page.entries.into_iter().map(to_wire).collect(), next: page.next })
     }
 }

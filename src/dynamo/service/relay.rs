@@ -6,35 +6,21 @@ use bytes::Bytes;
 
 use super::DataService;
 use crate::dynamo::coordinator::relay_buffer::MAX_FETCH_WAIT;
-use crate::dynamo::peers::{Caller, Service as _};
+use crate::dynamo::peers::Caller;
 use crate::platform::transport::messages::relay::{
     FetchRelayed, FetchRelayedReply, RelayRole, RelayedWrite, RelayedWriteReply,
 };
-use crate::platform::transport::messages::{RequestBody, RequestHeader, Write};
+use crate::platform::transport::messages::{CountedLayouts, Reply, Write};
 use crate::protocol::causality::digest_of_record;
 use crate::protocol::types::{Digest, StoreId};
 
 impl DataService {
-    /// Registers the handlers through which this node relays and fetches records.
-    pub(crate) fn serve_relayed_writes(&self) {
-        self.node().peers.register(self.clone(), Self::serve_relayed_write);
-        self.node().peers.register(self.clone(), Self::serve_relay_fetch);
-    }
-
-    async fn serve_relayed_write(self, caller: Caller, message: RelayedWrite) -> RelayedWriteReply {
+    pub(super) async fn serve_relayed_write(self, caller: Caller, message: RelayedWrite) -> RelayedWriteReply {
         let Some(record) = self.share_or_fetch(&message).await else { return RelayedWriteReply { reply: None } };
 
-        let header = RequestHeader {
-            newest_layout: caller.newest_layout,
-            counted: message.layout,
-            older_layouts: message.older_layouts,
-            budget_us: 0,
-            trace: caller.trace,
-        };
-        let request = header.into_request(RequestBody::Write(Write { record, ..message.write }));
-
-        let reply = self.serve(caller.hello, request).await;
-        RelayedWriteReply { reply: Some(reply) }
+        let caller = Caller { counted: CountedLayouts::new(message.layout, message.older_layouts), ..caller };
+        let result = self.serve_write(caller, Write { record, ..message.write }).await;
+        RelayedWriteReply { reply: Some(Reply::of::<Write>(result)) }
     }
 
     /// Performs this node's role in a relayed write and returns the record.
@@ -50,13 +36,13 @@ impl DataService {
                 let peers = &self.node().peers;
                 let relay = StoreId::from_slice(relay).filter(|relay| peers.up().is_up(*relay))?;
                 let timeout = MAX_FETCH_WAIT.min(Duration::from_micros(message.fetch_timeout_us));
-                let reply = peers.send(relay, &FetchRelayed { digest: message.digest.clone() }, timeout).await.ok()?;
+                let reply = peers.call(relay, &FetchRelayed { digest: message.digest.clone() }, timeout).await.ok()?;
                 reply.record.filter(|record| digest_of_record(record) == digest)
             }
         }
     }
 
-    async fn serve_relay_fetch(self, caller: Caller, fetch: FetchRelayed) -> FetchRelayedReply {
+    pub(super) async fn serve_relay_fetch(self, caller: Caller, fetch: FetchRelayed) -> FetchRelayedReply {
         let Some(digest) = parse_digest(&fetch.digest) else { return FetchRelayedReply { record: None } };
 
         let env = &self.node().env;

@@ -1,33 +1,34 @@
 //! Serves another coordinator's reads, writes and hints from the local replica.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+
 use super::DataService;
-use crate::dynamo::cluster::LayoutSnapshot;
-use crate::dynamo::cluster::{FENCE_TIMEOUT, Fenced, WriteFences};
-use crate::dynamo::coordinator::validation::{malformed, refusal_reply, replica_error_reply};
+use crate::dynamo::cluster::{FENCE_TIMEOUT, Fenced, InFlightGuard, LayoutSnapshot, WriteFences};
+use crate::dynamo::peers::Caller;
 use crate::dynamo::replica::{DigestRead, MergeCause, MergeRequest, ValueHintRequest};
 use crate::platform::env::rare_paths;
-use crate::platform::transport::messages::RefusalCode;
+use crate::platform::transport::messages::rpc::ReadHints;
 use crate::platform::transport::messages::{
-    CopyStatus, Read, ReadReply, Reply, ReplyBody, StoreHintRequest, Write, WriteAck,
+    CopyStatus, MAX_WRITES_PER_REQUEST, Read, ReadReply, RefusalCode, RefusalReply, StoreHintRequest, Write, WriteAck,
+    WriteBatchReply, WriteOutcome, Writes,
 };
 use crate::protocol::causality::digest_of_record;
 use crate::protocol::gc::Epoch;
 use crate::protocol::ring::validation::RequestLayouts;
-use crate::protocol::types::Bucket;
-use crate::protocol::types::{Digest, StoreId};
+use crate::protocol::types::{Bucket, Digest, StoreId};
 
 impl DataService {
-    pub(super) async fn serve_read(&self, snapshot: &LayoutSnapshot, named: RequestLayouts<'_>, read: Read) -> Reply {
+    pub(super) async fn serve_read(self, caller: Caller, read: Read) -> Result<ReadReply, RefusalReply> {
+        let snapshot = self.coordinator.accept_caller(&caller).await?;
+        let named = caller.layouts();
         let is_for_recovery = read.is_for_recovery();
-        let found = match self.coordinator.resolve_target(snapshot.newest(), read.target) {
-            Ok(found) => found,
-            Err(refused) => return refusal_reply(refused),
-        };
+        let found = self.coordinator.resolve_target(snapshot.newest(), read.target)?;
         let partition = found.place.partition;
-        if !is_for_recovery && let Err(fenced) = self.pass_fences(snapshot, &found.id.bucket).await {
-            return Reply::refused(RefusalCode::Layout, fenced.to_string());
+        if !is_for_recovery {
+            self.pass_fences(&snapshot, &found.id.bucket).await?;
         }
         let key = found.place.stored.clone();
 
@@ -39,7 +40,7 @@ impl DataService {
         }
 
         let loaded = if is_for_recovery && named.newest < snapshot.newest().version() {
-            return self.coordinator.layout_refusal_reply(snapshot.view().reject_outdated());
+            return Err(self.coordinator.layout_refusal(snapshot.view().reject_outdated()));
         } else if is_for_recovery {
             // Recovery reads do not count towards a quorum, so any local copy is useful.
             self.node().replica.read_for_recovery(found.place).await.map(DigestRead::Loaded)
@@ -47,42 +48,63 @@ impl DataService {
             match (snapshot.validate_read(named, partition, &found.id.bucket), expected) {
                 (Ok(_), Some(digest)) => self.node().replica.read_unless_digest(found.place, digest).await,
                 (Ok(_), None) => self.node().replica.read(found.place).await.map(DigestRead::Loaded),
-                (Err(refusal), _) => return self.coordinator.layout_refusal_reply(refusal),
+                (Err(refusal), _) => return Err(self.coordinator.layout_refusal(refusal)),
             }
         };
 
-        let (stored, record) = match loaded {
-            Err(error) => return replica_error_reply(&error),
-            Ok(DigestRead::Matches) => (CopyStatus::Same, None),
-            Ok(DigestRead::Loaded(None)) => (CopyStatus::Nothing, None),
-            Ok(DigestRead::Loaded(Some(record)))
-                if expected.is_some_and(|digest| digest == digest_of_record(&record)) =>
-            {
+        let (stored, record) = match loaded? {
+            DigestRead::Matches => (CopyStatus::Same, None),
+            DigestRead::Loaded(None) => (CopyStatus::Nothing, None),
+            DigestRead::Loaded(Some(record)) if expected.is_some_and(|digest| digest == digest_of_record(&record)) => {
                 (CopyStatus::Same, None)
             }
-            Ok(DigestRead::Loaded(Some(record))) => (CopyStatus::Object, Some(record)),
+            DigestRead::Loaded(Some(record)) => (CopyStatus::Object, Some(record)),
         };
 
         // Recovery adopts the seal for the whole partition, so it must not get that of one bucket.
         let gc = self.node().replica.gc();
         let Epoch(sealed) = if is_for_recovery { gc.sealed(partition) } else { gc.sealed_for(partition, &key) };
-        Reply::new(ReplyBody::Copy(ReadReply { held: stored.into(), record, epoch, sealed }))
+        Ok(ReadReply { held: stored.into(), record, epoch, sealed })
     }
 
-    pub(super) async fn serve_write(
+    pub(super) async fn serve_write(self, caller: Caller, write: Write) -> Result<WriteAck, RefusalReply> {
+        let (_guard, snapshot) = self.accept_writer(&caller).await?;
+        self.merge_write(&snapshot, caller.layouts(), write).await
+    }
+
+    pub(super) async fn serve_writes(
+        self,
+        caller: Caller,
+        Writes { writes }: Writes,
+    ) -> Result<WriteBatchReply, RefusalReply> {
+        let (_guard, snapshot) = self.accept_writer(&caller).await?;
+        if writes.len() > MAX_WRITES_PER_REQUEST {
+            let detail = format!("the request has {} writes; the limit is {MAX_WRITES_PER_REQUEST}", writes.len());
+            return Err(RefusalReply::malformed(detail));
+        }
+
+        // Run concurrently so that the storage threads can batch them.
+        let each = writes.into_iter().map(|write| self.merge_write(&snapshot, caller.layouts(), write));
+        Ok(WriteBatchReply { each: join_all(each).await.into_iter().map(WriteOutcome::of).collect() })
+    }
+
+    /// Like `accept_caller`, but registers the request as in flight before it reads the layouts; see `InFlightOps`.
+    async fn accept_writer(&self, caller: &Caller) -> Result<(InFlightGuard, Arc<LayoutSnapshot>), RefusalReply> {
+        let manager = &self.node().layout_manager;
+        manager.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
+        let guard = manager.in_flight().take();
+        Ok((guard, self.coordinator.check_sender(&caller.hello)?))
+    }
+
+    async fn merge_write(
         &self,
         snapshot: &LayoutSnapshot,
         named: RequestLayouts<'_>,
         write: Write,
-    ) -> Reply {
-        let found = match self.coordinator.resolve_target(snapshot.newest(), write.target) {
-            Ok(found) => found,
-            Err(refused) => return refusal_reply(refused),
-        };
-        let layouts = match snapshot.validate_write(named, found.place.partition, &found.id.bucket) {
-            Ok(layouts) => layouts,
-            Err(refusal) => return self.coordinator.layout_refusal_reply(refusal),
-        };
+    ) -> Result<WriteAck, RefusalReply> {
+        let found = self.coordinator.resolve_target(snapshot.newest(), write.target)?;
+        let layouts = snapshot.validate_write(named, found.place.partition, &found.id.bucket);
+        let layouts = layouts.map_err(|refusal| self.coordinator.layout_refusal(refusal))?;
 
         let request = MergeRequest {
             place: found.place,
@@ -100,31 +122,23 @@ impl DataService {
             env.clock.sleep(Duration::from_micros(env.entropy.below(2_000_000))).await;
         }
 
-        match merged {
-            Ok(stored) => {
-                let ack = WriteAck { flushed: stored.flushed, layouts }.with_unseen(stored.has_unseen && !write.repair);
-                self.acknowledge(snapshot, &found.id.bucket, ack).await
-            }
-            Err(error) => replica_error_reply(&error),
-        }
+        let stored = merged?;
+        self.pass_fences(snapshot, &found.id.bucket).await?;
+        Ok(WriteAck { flushed: stored.flushed, layouts }.with_unseen(stored.has_unseen && !write.repair))
     }
 
     /// Stores a hint for an owner that the coordinator cannot reach.
     pub(super) async fn serve_store_hint(
-        &self,
-        snapshot: &LayoutSnapshot,
-        named: RequestLayouts<'_>,
+        self,
+        caller: Caller,
         keep: StoreHintRequest,
-    ) -> Reply {
-        let found = match self.coordinator.resolve_target(snapshot.newest(), keep.target) {
-            Ok(found) => found,
-            Err(refused) => return refusal_reply(refused),
-        };
-        let Some(owner) = StoreId::from_slice(&keep.owner) else { return malformed("a store ID must be 16 bytes") };
-        let layouts = match snapshot.validate_hint(named, found.place.partition, &found.id.bucket, owner) {
-            Ok(layouts) => layouts,
-            Err(refusal) => return self.coordinator.layout_refusal_reply(refusal),
-        };
+    ) -> Result<WriteAck, RefusalReply> {
+        let (_guard, snapshot) = self.accept_writer(&caller).await?;
+        let found = self.coordinator.resolve_target(snapshot.newest(), keep.target)?;
+        let owner =
+            StoreId::from_slice(&keep.owner).ok_or_else(|| RefusalReply::malformed("a store ID must be 16 bytes"))?;
+        let layouts = snapshot.validate_hint(caller.layouts(), found.place.partition, &found.id.bucket, owner);
+        let layouts = layouts.map_err(|refusal| self.coordinator.layout_refusal(refusal))?;
 
         let StoreHintRequest { record, epoch, sealed, flush, .. } = keep;
         let request = ValueHintRequest {
@@ -138,42 +152,36 @@ impl DataService {
             since: None,
         };
 
-        match self.node().replica.store_value_hint(request).await {
-            Ok(flushed) => self.acknowledge(snapshot, &found.id.bucket, WriteAck { flushed, layouts }).await,
-            Err(error) => replica_error_reply(&error),
-        }
+        let flushed = self.node().replica.store_value_hint(request).await?;
+        self.pass_fences(&snapshot, &found.id.bucket).await?;
+        Ok(WriteAck { flushed, layouts })
     }
 
     /// Returns the local hints for an object. The coordinator decides whether the reply counts in place of an owner.
-    pub(super) async fn serve_read_hints(&self, snapshot: &LayoutSnapshot, read: Read) -> Reply {
-        let found = match self.coordinator.resolve_target(snapshot.newest(), read.target) {
-            Ok(found) => found,
-            Err(refused) => return refusal_reply(refused),
-        };
+    pub(super) async fn serve_read_hints(
+        self,
+        caller: Caller,
+        ReadHints(read): ReadHints,
+    ) -> Result<ReadReply, RefusalReply> {
+        let snapshot = self.coordinator.accept_caller(&caller).await?;
+        let found = self.coordinator.resolve_target(snapshot.newest(), read.target)?;
 
-        let (stored, record, epoch) = match self.node().replica.read_value_hints(found.place, found.rules).await {
-            Err(error) => return replica_error_reply(&error),
-            Ok(None) => (CopyStatus::Nothing, None, u64::MAX),
-            Ok(Some((record, epoch))) => (CopyStatus::Object, Some(record), epoch),
+        let (stored, record, epoch) = match self.node().replica.read_value_hints(found.place, found.rules).await? {
+            None => (CopyStatus::Nothing, None, u64::MAX),
+            Some((record, epoch)) => (CopyStatus::Object, Some(record), epoch),
         };
-        Reply::new(ReplyBody::Copy(ReadReply { held: stored.into(), record, epoch, sealed: 0 }))
+        Ok(ReadReply { held: stored.into(), record, epoch, sealed: 0 })
     }
 
-    /// Acknowledges a stored write or hint, once it has passed the bucket's write fences.
-    async fn acknowledge(&self, snapshot: &LayoutSnapshot, bucket: &Bucket, ack: WriteAck) -> Reply {
-        match self.pass_fences(snapshot, bucket).await {
-            Ok(()) => Reply::new(ReplyBody::Written(ack)),
-            Err(fenced) => Reply::refused(RefusalCode::Layout, fenced.to_string()),
-        }
-    }
-
-    async fn pass_fences(&self, snapshot: &LayoutSnapshot, bucket: &Bucket) -> Result<(), Fenced> {
+    /// Waits for the bucket's write fences. A stored write or hint is acknowledged only after this.
+    async fn pass_fences(&self, snapshot: &LayoutSnapshot, bucket: &Bucket) -> Result<(), RefusalReply> {
         let inner = self.node();
+        let refusal = |fenced: Fenced| RefusalReply::new(RefusalCode::Layout, fenced.to_string());
         let fences = WriteFences(&inner.layout_manager);
         // The usual write does not read the clock.
         if fences.is_fenced(bucket) {
-            fences.wait(bucket, inner.env.clock.now() + FENCE_TIMEOUT).await?;
+            fences.wait(bucket, inner.env.clock.now() + FENCE_TIMEOUT).await.map_err(refusal)?;
         }
-        fences.check_routing(bucket, snapshot.newest())
+        fences.check_routing(bucket, snapshot.newest()).map_err(refusal)
     }
 }

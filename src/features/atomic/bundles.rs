@@ -15,10 +15,10 @@ use tokio::sync::oneshot;
 use super::AtomicPlan;
 use super::messages::{ForwardedOperation, VoteRequest};
 use crate::datatypes::atomic::Step;
-use crate::dynamo::peers::{Caller, ExtensionError, Peers};
+use crate::dynamo::peers::{Caller, Peers};
 use crate::platform::env::{BoxFuture, Env};
-use crate::platform::transport::CallError;
-use crate::platform::transport::messages::extension::{Extension, forwarded_writes};
+use crate::platform::transport::messages::rpc::{NamedRpc, forwarded_writes};
+use crate::platform::transport::{CallError, RpcError};
 use crate::protocol::types::lock::SlotId;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, StoreId};
@@ -30,15 +30,15 @@ const MAX_PART_BYTES: usize = 16 << 10;
 const MAX_REPLY_BYTES: usize = 4 << 20;
 const SUSPENSION: Duration = Duration::from_secs(30);
 
-pub(super) trait Bundle: Extension<Reply = Replies> {
-    type Part: Extension;
+pub(super) trait Bundle: NamedRpc<Reply = Replies> {
+    type Part: NamedRpc;
 
     fn of(parts: Vec<Self::Part>) -> Self;
 
     fn into_parts(self) -> Vec<Self::Part>;
 }
 
-type PartReply<B> = <<B as Bundle>::Part as Extension>::Reply;
+type PartReply<B> = <<B as Bundle>::Part as NamedRpc>::Reply;
 
 /// The encoded reply to each request, or none if they are too large.
 #[derive(Clone, PartialEq, Message)]
@@ -55,7 +55,7 @@ macro_rules! bundle {
             parts: Vec<$part>,
         }
 
-        impl Extension for $bundle {
+        impl NamedRpc for $bundle {
             const NAME: &'static str = $name;
             const MEMBERS_ONLY: bool = $part::MEMBERS_ONLY;
             type Reply = Replies;
@@ -105,7 +105,7 @@ type Lane = (StoreId, Phase, u32);
 struct Waiting<B: Bundle> {
     request: B::Part,
     timeout: Duration,
-    reply: oneshot::Sender<Result<Bytes, ExtensionError>>,
+    reply: oneshot::Sender<Result<Bytes, RpcError>>,
 }
 
 pub(super) struct Bundler<B: Bundle> {
@@ -125,24 +125,24 @@ impl<B: Bundle<Part: Clone>> Bundler<B> {
         })
     }
 
-    /// Like [`Peers::send`].
+    /// Like [`Peers::call`].
     pub(super) fn send(
         self: &Arc<Self>,
         peer: StoreId,
         phase: Phase,
         request: B::Part,
         timeout: Duration,
-    ) -> BoxFuture<'static, Result<PartReply<B>, ExtensionError>> {
+    ) -> BoxFuture<'static, Result<PartReply<B>, RpcError>> {
         let is_suspended = self.env.clock.now() < *self.suspended_until.lock();
         if is_suspended || request.encoded_len() > MAX_PART_BYTES {
-            return self.peers.send(peer, &request, timeout);
+            return self.peers.call(peer, &request, timeout);
         }
         let this = Arc::clone(self);
         Box::pin(async move {
             let (reply, replied) = oneshot::channel();
             let lane = (peer, phase, timeout.as_millis().max(1).ilog2());
             this.add(lane, Waiting { request, timeout, reply });
-            let lost = |cause: &str| ExtensionError::from(CallError::Lost(cause.to_owned()));
+            let lost = |cause: &str| RpcError::from(CallError::Lost(cause.to_owned()));
             let reply = replied.await.map_err(|_| lost("its bundle has no reply for it"))?;
             Message::decode(reply?).map_err(|_| lost("its reply is unreadable"))
         })
@@ -174,8 +174,8 @@ impl<B: Bundle<Part: Clone>> Bundler<B> {
         let (parts, senders): (Vec<_>, Vec<_>) =
             waiting.into_iter().map(|waiting| (waiting.request, waiting.reply)).unzip();
         let result = match &parts[..] {
-            [lone] => self.peers.send(peer, lone, timeout).await.map(|reply| vec![reply.encode_to_vec().into()]),
-            _ => self.peers.send(peer, &B::of(parts), timeout).await.map(|replies| replies.parts),
+            [lone] => self.peers.call(peer, lone, timeout).await.map(|reply| vec![reply.encode_to_vec().into()]),
+            _ => self.peers.call(peer, &B::of(parts), timeout).await.map(|replies| replies.parts),
         };
         match result {
             Ok(replies) if replies.len() == senders.len() => {

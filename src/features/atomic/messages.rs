@@ -9,7 +9,7 @@ use super::step_messages::WireStep;
 use crate::datatypes::atomic::{Action, Applied, Condition, Expiry, Idempotency, Operation, Rejection, WriteId};
 use crate::datatypes::redis::{Program, Protocol};
 use crate::kv::millis;
-use crate::platform::transport::messages::extension::{Extension, forwarded_writes};
+use crate::platform::transport::messages::rpc::{NamedRpc, forwarded_writes};
 use crate::platform::transport::messages::{QuorumCounts, RefusalReply, Target};
 use crate::protocol::types::Wall;
 use crate::protocol::types::entry::WireEntry;
@@ -63,7 +63,7 @@ pub(crate) struct VoteReply {
     pub(crate) record: Option<Bytes>,
 }
 
-impl Extension for VoteRequest {
+impl NamedRpc for VoteRequest {
     const NAME: &'static str = "atomic.vote";
     // The handler checks membership after it has fetched the sender's layouts.
     const MEMBERS_ONLY: bool = false;
@@ -112,7 +112,7 @@ pub(crate) struct OperationReply {
     pub(crate) was_contended: bool,
 }
 
-impl Extension for ForwardedOperation {
+impl NamedRpc for ForwardedOperation {
     const NAME: &'static str = forwarded_writes::ATOMIC_OPERATION;
     const MEMBERS_ONLY: bool = false;
     type Reply = OperationReply;

@@ -16,11 +16,11 @@ use crate::dynamo::coordinator::replies::can_retry_elsewhere;
 use crate::dynamo::coordinator::retry::{Cause, Retries};
 use crate::dynamo::coordinator::time_left;
 use crate::dynamo::coordinator::withdrawal::is_withdrawn;
-use crate::dynamo::peers::{Caller, ExtensionError, Silence};
+use crate::dynamo::peers::{Caller, Silence};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{Bug, rare_paths};
-use crate::platform::transport::CallError;
 use crate::platform::transport::messages::{RefusalCode, RefusalReply};
+use crate::platform::transport::{CallError, RpcError};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Mono, ObjectId, Stamp, StoreId, Wall};
@@ -216,11 +216,11 @@ impl Proposer {
         };
         let call = match phase_of(plan) {
             Some(phase) => self.inner.steps.send(proposer, phase, message, budget),
-            None => self.inner.peers.traced(plan.trace).send(proposer, &message, budget),
+            None => self.inner.peers.traced(plan.trace).call(proposer, &message, budget),
         };
         let reply = match call.await {
             Ok(reply) => reply,
-            Err(ExtensionError::Call(error)) if !error.is_definitely_undelivered() => {
+            Err(RpcError::Unknown(error)) => {
                 return Err(unanswered_error(located, proposer, &error));
             }
             Err(error) => {

@@ -17,7 +17,6 @@ use crate::dynamo::coordinator::replies::{
     classify_call_error, classify_refusal, classify_replica_error, is_layout_mismatch,
 };
 use crate::dynamo::coordinator::time_left;
-use crate::dynamo::peers::ExtensionError;
 use crate::dynamo::replica::ReplicaError;
 use crate::kv::Counted;
 use crate::protocol::causality::{Dot, Object, decode_object, digest_of_record};
@@ -170,14 +169,13 @@ impl VoteCollector {
         let call = if *is_bundled && located.trace.is_none() {
             proposer.inner.votes.send(owner, Phase::Vote, request, budget)
         } else {
-            proposer.inner.peers.traced(located.trace).send(owner, &request, budget)
+            proposer.inner.peers.traced(located.trace).call(owner, &request, budget)
         };
         let expected = self.tally.requirement().layouts_of(owner).len();
         self.pending.push(Box::pin(async move {
             let reply = match call.await {
                 Ok(reply) => reply,
-                Err(ExtensionError::Call(error)) => return (owner, Err(classify_call_error(&error))),
-                Err(_) => return (owner, Err(NoVote::Refused)),
+                Err(error) => return (owner, Err(classify_call_error(&error))),
             };
             let refused = reply.refusal.as_ref().map(|refusal| refusal.why());
             if refused.map_or(reply.layouts.len() < expected, is_layout_mismatch) {

@@ -22,11 +22,12 @@ use crate::datatypes::atomic::{Action, Applied, Change, Entry, Operation, Reject
 use crate::datatypes::btree::Pages;
 use crate::datatypes::redis::ValueType;
 use crate::dynamo::coordinator::other_attempts::report_rejection;
-use crate::dynamo::peers::{Caller, ExtensionError, Rank};
+use crate::dynamo::peers::{Caller, Rank};
 use crate::features::atomic::messages::OperationReply;
 use crate::kv::atomic::not_atomic_error;
 use crate::kv::{Counted, Error, ErrorCode, Outcome, Value};
 use crate::platform::env::compute::compute;
+use crate::platform::transport::RpcError;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::lock::Lock;
 use crate::protocol::types::{Bucket, Key, Mono, ObjectId, StoreId, Wall};
@@ -96,8 +97,9 @@ impl Cache {
             Ok(reply) => {
                 reply.applied.and_then(|applied| applied.parse()).map(Some).ok_or_else(|| unanswered_error("bad reply"))
             }
-            Err(ExtensionError::Call(error)) if error.is_definitely_undelivered() || operation.is_read() => Ok(None),
-            Err(ExtensionError::Call(error)) => Err(unanswered_error(error)),
+            Err(RpcError::NotSent(_)) => Ok(None),
+            Err(RpcError::Unknown(_)) if operation.is_read() => Ok(None),
+            Err(RpcError::Unknown(error)) => Err(unanswered_error(error)),
             Err(refused) => Err(Error::refused(ErrorCode::ReplicasFailed, format!("the key's first owner: {refused}"))),
         }
     }
@@ -110,7 +112,7 @@ impl Cache {
         target: &Target,
         operation: ApplyOperation,
         deadline: Mono,
-    ) -> Result<OperationReply, ExtensionError> {
+    ) -> Result<OperationReply, RpcError> {
         let up = self.peers.up();
         let time_left = || deadline.since(self.env.clock.now());
         let is_healthy = |other: &StoreId| *other != self.me && up.rank(*other) == Rank::Healthy;
@@ -118,21 +120,19 @@ impl Cache {
             && let Some(relay) = self.local_owners(target).find(is_healthy)
         {
             let message = RelayOperation { owner: store_to_wire(owner), operation: operation.clone() };
-            match self.peers.send(relay, &message, time_left()).await {
+            match self.peers.call(relay, &message, time_left()).await {
                 Ok(RelayReply { reply: Some(reply) }) => return Ok(reply),
-                Err(ExtensionError::Call(error)) if !error.is_definitely_undelivered() => return Err(error.into()),
+                Err(RpcError::Unknown(error)) => return Err(error.into()),
                 _ => {}
             }
         }
-        self.peers.send(owner, &operation, time_left()).await
+        self.peers.call(owner, &operation, time_left()).await
     }
 
     pub(super) async fn handle_relay(self: Arc<Self>, caller: Caller, message: RelayOperation) -> RelayReply {
         let Some(owner) = StoreId::from_slice(&message.owner) else { return RelayReply::default() };
-        let reply = match self.peers.send(owner, &message.operation, caller.budget).await {
-            Err(ExtensionError::Call(error)) if !error.is_definitely_undelivered() => {
-                Some(error_reply(&unanswered_error(error)))
-            }
+        let reply = match self.peers.call(owner, &message.operation, caller.budget).await {
+            Err(RpcError::Unknown(error)) => Some(error_reply(&unanswered_error(error))),
             reply => reply.ok(),
         };
         RelayReply { reply }

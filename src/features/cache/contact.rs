@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::gaps::{Exposure, Gap, Gaps, NEVER_VALIDATED};
 use super::messages::Status;
-use crate::dynamo::peers::ExtensionError;
 use crate::platform::env::{Env, bugs};
+use crate::platform::transport::RpcError;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, StoreId, Token};
 
@@ -281,13 +281,13 @@ impl Contacts {
     }
 
     /// Records a failed status exchange.
-    pub(super) fn on_failure(&self, store: StoreId, error: &ExtensionError) {
+    pub(super) fn on_failure(&self, store: StoreId, error: &RpcError) {
         let mut peers = self.lock();
         let Some(peer) = peers.get_mut(&store) else { return };
-        peer.failures = peer.failures.saturating_add(if error.is_refused() { MAX_TIMEOUTS } else { 1 });
+        peer.failures = peer.failures.saturating_add(if error.reached_no_process() { MAX_TIMEOUTS } else { 1 });
 
         // A process that has ended stays so, even if its address falls silent later.
-        peer.is_gone |= matches!(error, ExtensionError::Call(error) if error.found_no_listener());
+        peer.is_gone |= error.found_no_listener();
         if peer.is_gone && std::mem::take(&mut peer.may_hide_writes) {
             self.raise_fleet_watermark(self.tick(), store);
         }

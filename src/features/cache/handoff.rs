@@ -21,7 +21,7 @@ use super::messages::{CacheKey, CacheRecord, store_to_wire};
 use super::state::Cache;
 use crate::dynamo::peers::Caller;
 use crate::platform::env::join::join_all;
-use crate::platform::transport::messages::extension::Extension;
+use crate::platform::transport::messages::rpc::NamedRpc;
 use crate::protocol::ring::Layout;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, StoreId, Token};
@@ -50,7 +50,7 @@ struct Offer {
     records: Vec<CacheRecord>,
 }
 
-impl Extension for Offer {
+impl NamedRpc for Offer {
     const NAME: &'static str = "cache.handoff";
     /// The sender may have left the layout already.
     const MEMBERS_ONLY: bool = false;
@@ -69,7 +69,7 @@ struct QueryWrites {
     tokens: Vec<u64>,
 }
 
-impl Extension for QueryWrites {
+impl NamedRpc for QueryWrites {
     const NAME: &'static str = "cache.writes";
     type Reply = KnownWrites;
 }
@@ -237,7 +237,7 @@ pub(super) async fn send(cache: &Cache, mut entries: Vec<Departing>) {
             offer.records.push(entry.to_wire(clock.now()));
         }
 
-        match cache.peers.send(receiver, &offer, RPC_TIMEOUT).await {
+        match cache.peers.call(receiver, &offer, RPC_TIMEOUT).await {
             Ok(true) => {
                 entries.truncate(entries.len() - offer.keys.len());
                 accepted_at = clock.now();
@@ -254,7 +254,7 @@ async fn receive(cache: &Cache, caller: &Caller, Offer { owned_in, keys, records
     let tokens = keys.iter().map(|key| Some(owned(key)?.token.0)).collect::<Option<_>>()?;
     let query = QueryWrites { former_owner: store_to_wire(caller.hello.store), owned_in, tokens };
     let calls: Vec<_> =
-        cache.contact_peers().into_iter().map(|peer| cache.peers.send(peer, &query, RPC_TIMEOUT / 2)).collect();
+        cache.contact_peers().into_iter().map(|peer| cache.peers.call(peer, &query, RPC_TIMEOUT / 2)).collect();
     let mut replies = join_all(calls).await.into_iter().collect::<Result<Vec<_>, _>>().ok()?;
     let _storing = cache.handoff.storing.lock();
     replies.push(known_writes(cache, &query)?);

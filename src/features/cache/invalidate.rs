@@ -140,7 +140,7 @@ impl Cache {
             let is_local = self.local_owners(target).any(|local| local == owner);
             let replacement = Some(if is_local { change.clone() } else { change.to_marker() });
             let message = Invalidate { key: target.to_wire(), replacement, missed_by: missed_by.clone() };
-            let mut call = self.peers.send(owner, &message, timeout.max(CONTACT_TIME));
+            let mut call = self.peers.call(owner, &message, timeout.max(CONTACT_TIME));
             let this = Arc::clone(self);
             let target = target.clone();
             let marker = change.to_marker();

@@ -66,9 +66,9 @@ impl Cache {
             if member.store == self.me {
                 return Ok((member.store, self.list_here(request).await));
             }
-            match self.peers.send(member.store, request, timeout).await {
+            match self.peers.call(member.store, request, timeout).await {
                 Ok(reply) => Ok((member.store, reply)),
-                Err(error) if error.is_refused() => Ok((member.store, ListCachedReply::default())),
+                Err(error) if error.reached_no_process() => Ok((member.store, ListCachedReply::default())),
                 Err(error) => {
                     let detail = format!("{} did not list its cached keys: {error}", member.name);
                     Err(Error::refused(ErrorCode::ReplicasFailed, detail))

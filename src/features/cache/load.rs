@@ -230,7 +230,7 @@ impl Cache {
         let message = UpdateLease { key: target.to_wire(), lease: lease.load, renew, record };
         if lease.grantor == self.me {
             self.update_lease_here(&target, message).await;
-        } else if let Err(error) = self.peers.send(lease.grantor, &message, LEASE_TIME).await {
+        } else if let Err(error) = self.peers.call(lease.grantor, &message, LEASE_TIME).await {
             debug!(%error, "cannot reach the node that granted a cache lease");
         }
         Ok(())

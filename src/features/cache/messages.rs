@@ -6,8 +6,8 @@ use bytes::Bytes;
 use prost::{Enumeration, Message};
 
 use crate::features::atomic::messages::{OperationReply, WireOperation};
-use crate::platform::transport::messages::extension::{Extension, forwarded_writes};
 use crate::platform::transport::messages::lists::WireRange;
+use crate::platform::transport::messages::rpc::{NamedRpc, forwarded_writes};
 use crate::protocol::types::StoreId;
 
 pub(crate) fn store_to_wire(store: StoreId) -> Vec<u8> {
@@ -37,7 +37,7 @@ pub(crate) struct ApplyOperation {
     pub(crate) level: String,
 }
 
-impl Extension for ApplyOperation {
+impl NamedRpc for ApplyOperation {
     const NAME: &'static str = forwarded_writes::CACHE_OPERATION;
     type Reply = OperationReply;
 }
@@ -52,7 +52,7 @@ pub(crate) struct RelayOperation {
     pub(crate) operation: ApplyOperation,
 }
 
-impl Extension for RelayOperation {
+impl NamedRpc for RelayOperation {
     const NAME: &'static str = forwarded_writes::CACHE_RELAY;
     type Reply = RelayReply;
 }
@@ -209,7 +209,7 @@ pub(crate) struct Status {
     pub(crate) has_stopped: bool,
 }
 
-impl Extension for Status {
+impl NamedRpc for Status {
     const NAME: &'static str = "cache.status";
     type Reply = Self;
 }
@@ -227,7 +227,7 @@ pub(crate) struct Probe {
     pub(crate) request: u64,
 }
 
-impl Extension for Probe {
+impl NamedRpc for Probe {
     const NAME: &'static str = "cache.probe";
     type Reply = ProbeReply;
 }
@@ -262,7 +262,7 @@ pub(crate) struct Watermark {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Ping {}
 
-impl Extension for Ping {
+impl NamedRpc for Ping {
     const NAME: &'static str = "cache.ping";
     type Reply = ();
 }
@@ -291,7 +291,7 @@ pub(crate) struct Lookup {
     pub(crate) tracestate: String,
 }
 
-impl Extension for Lookup {
+impl NamedRpc for Lookup {
     const NAME: &'static str = "cache.lookup";
     type Reply = LookupReply;
 }
@@ -341,7 +341,7 @@ pub(crate) struct UpdateLease {
     pub(crate) record: Option<CacheRecord>,
 }
 
-impl Extension for UpdateLease {
+impl NamedRpc for UpdateLease {
     const NAME: &'static str = "cache.lease";
     type Reply = ();
 }
@@ -358,7 +358,7 @@ pub(crate) struct Invalidate {
     pub(crate) missed_by: Vec<Vec<u8>>,
 }
 
-impl Extension for Invalidate {
+impl NamedRpc for Invalidate {
     const NAME: &'static str = "cache.invalidate";
     /// A [`Receipt`].
     type Reply = u32;
@@ -392,7 +392,7 @@ pub(crate) struct ReorderWrite {
     pub(crate) level: String,
 }
 
-impl Extension for ReorderWrite {
+impl NamedRpc for ReorderWrite {
     const NAME: &'static str = forwarded_writes::CACHE_REORDER;
     /// Whether the write has met its level.
     type Reply = bool;
@@ -417,7 +417,7 @@ pub(crate) struct ListCached {
     pub(crate) range: Option<WireRange>,
 }
 
-impl Extension for ListCached {
+impl NamedRpc for ListCached {
     const NAME: &'static str = "cache.list";
     type Reply = ListCachedReply;
 }

@@ -192,7 +192,7 @@ impl Cache {
             traceparent: caller.as_ref().map(|caller| caller.parent.traceparent()).unwrap_or_default(),
             tracestate: caller.map(|caller| caller.state.clone()).unwrap_or_default(),
         };
-        let reply = self.peers.send(owner, &message, wait.saturating_add(PEER_TIMEOUT)).await.ok()?;
+        let reply = self.peers.call(owner, &message, wait.saturating_add(PEER_TIMEOUT)).await.ok()?;
 
         if self.is_contradicted(target, &reply).await {
             return None;
@@ -263,7 +263,7 @@ impl Cache {
     async fn until_unresponsive(&self, owner: StoreId, interval: Duration) {
         loop {
             self.env.clock.sleep(interval).await;
-            if self.peers.send(owner, &Ping {}, interval).await.is_err() {
+            if self.peers.call(owner, &Ping {}, interval).await.is_err() {
                 return;
             }
         }

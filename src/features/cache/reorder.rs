@@ -34,7 +34,7 @@ impl Cache {
             Some(owner) if owner == self.me => self.reorder_here(target, change, level, deadline).await.is_ok(),
             Some(owner) => {
                 let message = ReorderWrite { key: target.to_wire(), change, level: level.to_string() };
-                self.peers.send(owner, &message, deadline.since(self.env.clock.now())).await.unwrap_or(false)
+                self.peers.call(owner, &message, deadline.since(self.env.clock.now())).await.unwrap_or(false)
             }
             None => false,
         };

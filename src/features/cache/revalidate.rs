@@ -61,7 +61,7 @@ impl Cache {
             let reply = if node == self.me {
                 self.probe_here(target, values_after, request)
             } else {
-                self.peers.send(node, &Probe { key: target.to_wire(), values_after, request }, timeout).await.ok()?
+                self.peers.call(node, &Probe { key: target.to_wire(), values_after, request }, timeout).await.ok()?
             };
             Some((node, is_local, reply))
         };

@@ -61,7 +61,7 @@ impl Cache {
     }
 
     pub(super) async fn exchange_status(&self, store: StoreId) {
-        let reply = self.peers.send(store, &self.status_for(store), STATUS_TIMEOUT).await;
+        let reply = self.peers.call(store, &self.status_for(store), STATUS_TIMEOUT).await;
         match &reply {
             Ok(status) => self.contacts.on_message(store, status),
             Err(error) => self.contacts.on_failure(store, error),

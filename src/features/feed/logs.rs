@@ -74,7 +74,7 @@ impl MemberLogs {
         if store == self.replica.identity().store() {
             self.env.timeout(timeout, self.replica.read_change_log(request)).await.unwrap_or_default()
         } else if self.peers.up().is_up(store) {
-            self.peers.send(store, &request, timeout).await.unwrap_or_default()
+            self.peers.call(store, &request, timeout).await.unwrap_or_default()
         } else {
             LogPage::default()
         }
@@ -103,7 +103,7 @@ impl MemberLogs {
             let LogHead { head, growth } = if store == self.replica.identity().store() {
                 self.await_local(&request, POLL_TIME / 2).await
             } else {
-                self.peers.send(store, &request, POLL_TIME).await.unwrap_or_default()
+                self.peers.call(store, &request, POLL_TIME).await.unwrap_or_default()
             };
             if head.is_none() {
                 self.env.clock.sleep(FAILURE_DELAY).await;

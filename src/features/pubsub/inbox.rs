@@ -83,7 +83,7 @@ impl Broker {
     /// Returns the member's new lease, or `None` if it is not connected.
     async fn check(&self, member: StoreId, lease: Option<Lease>) -> Option<Lease> {
         let sent = self.env.clock.now();
-        let reply = self.peers.send(member, &CheckOutbox {}, CHECK_TIMEOUT).await;
+        let reply = self.peers.call(member, &CheckOutbox {}, CHECK_TIMEOUT).await;
         let now = self.env.clock.now();
         let (has_ended, next) = match reply {
             Ok(outbox) => {
@@ -91,7 +91,9 @@ impl Broker {
                 let next = Lease { boot: Some(outbox.boot), until: sent + Duration::from_micros(outbox.lease_us) };
                 (lease.and_then(|lease| lease.boot).is_some_and(|boot| boot != outbox.boot), Some(next))
             }
-            Err(error) if error.is_refused() || lease.is_none_or(|lease| now > lease.until + SILENCE) => (true, None),
+            Err(error) if error.reached_no_process() || lease.is_none_or(|lease| now > lease.until + SILENCE) => {
+                (true, None)
+            }
             Err(_) => return lease,
         };
         // A process that has ended cannot report its losses. It had none if it ended within its lease.

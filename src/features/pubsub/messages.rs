@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use crate::platform::transport::messages::extension::Extension;
+use crate::platform::transport::messages::rpc::NamedRpc;
 
 /// Carries published messages. The reply has the number of subscriptions that received each.
 #[derive(Clone, PartialEq, Message)]
@@ -17,7 +17,7 @@ pub(crate) struct Deliver {
     pub(crate) messages: Vec<WireMessage>,
 }
 
-impl Extension for Deliver {
+impl NamedRpc for Deliver {
     const NAME: &'static str = "pubsub.deliver";
     type Reply = Receivers;
 }
@@ -42,7 +42,7 @@ pub(crate) struct Receivers {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct CheckOutbox {}
 
-impl Extension for CheckOutbox {
+impl NamedRpc for CheckOutbox {
     const NAME: &'static str = "pubsub.check";
     type Reply = OutboxState;
 }
@@ -73,7 +73,7 @@ pub(crate) struct CountSubscribers {
     pub(crate) names: Vec<Bytes>,
 }
 
-impl Extension for CountSubscribers {
+impl NamedRpc for CountSubscribers {
     const NAME: &'static str = "pubsub.count";
     type Reply = SubscriberCounts;
 }

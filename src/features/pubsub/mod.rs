@@ -134,7 +134,7 @@ impl PubSub for Broker {
             let mut members = self.other_members();
             members.retain(|member| self.peers.up().is_up(*member) || self.peers.guests().contains(*member));
             let replies =
-                join_all(members.into_iter().map(|member| self.peers.send(member, &request, CENSUS_TIMEOUT))).await;
+                join_all(members.into_iter().map(|member| self.peers.call(member, &request, CENSUS_TIMEOUT))).await;
             let here = self.count_here(&request).await;
             let mut total = BTreeMap::new();
             for SubscriberCounts { names, counts, is_too_large } in replies.into_iter().flatten().chain([here]) {

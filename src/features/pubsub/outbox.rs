@@ -8,9 +8,10 @@ use tokio::sync::oneshot;
 
 use super::Broker;
 use super::messages::{Deliver, OutboxState, WireMessage};
-use crate::dynamo::peers::{ExtensionError, Rank};
+use crate::dynamo::peers::Rank;
 use crate::kv::notifications::Published;
 use crate::platform::env::Bug;
+use crate::platform::transport::RpcError;
 use crate::protocol::membership::degradation::Cause;
 use crate::protocol::types::{Mono, StoreId};
 
@@ -146,7 +147,7 @@ impl Broker {
             let (messages, confirms): (_, Vec<_>) =
                 queued.into_iter().map(|queued| (queued.message, queued.confirm)).unzip();
             let request = Deliver { batch, outbox: self.outbox_state(member), messages };
-            let counts = self.peers.send(member, &request, DELIVERY_TIMEOUT).await.map(|reply| reply.counts);
+            let counts = self.peers.call(member, &request, DELIVERY_TIMEOUT).await.map(|reply| reply.counts);
             self.with_outbox(member, |outbox, now| match counts {
                 Ok(_) if self.is_healthy(member) => {
                     outbox.lagging_since = outbox.queue.front().map(|queued| queued.at).or(Some(now))
@@ -154,7 +155,7 @@ impl Broker {
                 Ok(_) => {}
                 Err(_) => outbox.record_loss(now),
             });
-            if counts.as_ref().err().is_none_or(ExtensionError::is_refused) {
+            if counts.as_ref().err().is_none_or(RpcError::reached_no_process) {
                 let counts = counts.into_iter().flatten().chain(std::iter::repeat(0));
                 confirms.into_iter().zip(counts).for_each(|(confirm, count)| _ = confirm.send(count));
             }

@@ -11,7 +11,7 @@ use super::Transactor;
 use super::registers::Registers;
 use crate::dynamo::peers::Rank;
 use crate::platform::env::join::join_all;
-use crate::platform::transport::messages::extension::Extension;
+use crate::platform::transport::messages::rpc::NamedRpc;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono, StoreId};
 
@@ -35,7 +35,7 @@ struct PauseRequest {
     resumes: bool,
 }
 
-impl Extension for PauseRequest {
+impl NamedRpc for PauseRequest {
     const NAME: &'static str = "transactions.pause";
     type Reply = ();
 }
@@ -94,7 +94,7 @@ impl Transactor {
             } else if self.peers.up().is_up(store) {
                 let is_healthy = self.peers.up().rank(store) == Rank::Healthy;
                 let timeout = if is_healthy { DRAIN_TIME } else { DEGRADED_DRAIN_TIME };
-                let _may_fail = self.peers.send(store, request, timeout).await;
+                let _may_fail = self.peers.call(store, request, timeout).await;
             }
         };
         join_all(members.iter().copied().map(send)).await;

@@ -137,7 +137,7 @@ impl Usage {
         let up = self.node.peers.up();
         let mut members = peers.members();
         members.retain(|member| *member != peers.hello().store && up.is_up(*member));
-        let sends = join_all(members.into_iter().map(|member| peers.send(member, status, DEMAND_LIFETIME)));
+        let sends = join_all(members.into_iter().map(|member| peers.call(member, status, DEMAND_LIFETIME)));
         self.node.env.tasks.spawn(async move { drop(sends.await) });
     }
 }

@@ -6,7 +6,7 @@ use prost::Message;
 
 use crate::kv::usage::HotRow;
 use crate::platform::metrics::RequestTotals;
-use crate::platform::transport::messages::extension::Extension;
+use crate::platform::transport::messages::rpc::NamedRpc;
 
 /// A node's demand and bucket sizes. It is sent to all members while a `max_rate` is in use or a `max_bytes` is set.
 #[derive(Clone, PartialEq, Message)]
@@ -31,7 +31,7 @@ pub(super) struct QuotaShare {
     pub(super) taken_over: BTreeMap<String, u64>,
 }
 
-impl Extension for Status {
+impl NamedRpc for Status {
     const NAME: &'static str = "usage.status";
     type Reply = ();
 }
@@ -46,7 +46,7 @@ pub(super) struct Query {
     pub(super) with_hot_rows: bool,
 }
 
-impl Extension for Query {
+impl NamedRpc for Query {
     const NAME: &'static str = "usage.query";
     type Reply = QueryReply;
 }

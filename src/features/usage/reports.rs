@@ -90,7 +90,7 @@ impl Usage {
             let answer = if member.store == peers.hello().store {
                 Answer::Reply(self.answer(query).await)
             } else if peers.up().is_up(member.store) {
-                peers.send(member.store, query, timeout).await.map_or(Answer::Silent, Answer::Reply)
+                peers.call(member.store, query, timeout).await.map_or(Answer::Silent, Answer::Reply)
             } else {
                 Answer::Down
             };
@@ -101,70 +101,65 @@ impl Usage {
 
     /// Returns the statistics by bucket, and the members that are up and whose figures are missing or partial.
     pub(crate) async fn statistics(&self, timeout: Duration) -> (BTreeMap<String, BucketStatistics>, Vec<String>) {
-            let answers = self.ask_members(&Query { with_sizes: true, ..Query::default() }, timeout).await;
-            let mut sizes = BTreeMap::<&str, Share>::new();
-            for (bucket, share) in answers.replies().flat_map(|reply| &reply.shares) {
-                let size = sizes.entry(bucket).or_default();
-                size.keys += share.keys;
-                size.bytes += share.bytes;
-            }
-            let requests = answers.requests();
-            let seconds = answers.seconds();
-            let statistics = sizes.keys().chain(requests.keys()).map(|bucket| {
-                let size = sizes.get(bucket).copied().unwrap_or_default();
-                let totals = requests.get(bucket).cloned().unwrap_or_default();
-                let quantile = |quantile| totals.latency_quantile(quantile).map(|time| time.as_micros() as u64);
-                let statistics = BucketStatistics {
-                    keys: size.keys.round() as u64,
-                    bytes: size.bytes.round() as u64,
-                    seconds,
-                    reads: totals.reads,
-                    writes: totals.writes,
-                    errors: totals.errors,
-                    limited: totals.limited,
-                    p50_us: quantile(0.5),
-                    p99_us: quantile(0.99),
-                };
-                ((*bucket).to_owned(), statistics)
-            });
-            let partial = answers.members(|answer| match answer {
-                Answer::Reply(reply) => reply.is_counting,
-                Answer::Silent => true,
-                Answer::Down => false,
-            });
-            (statistics.collect(), partial)
+        let answers = self.ask_members(&Query { with_sizes: true, ..Query::default() }, timeout).await;
+        let mut sizes = BTreeMap::<&str, Share>::new();
+        for (bucket, share) in answers.replies().flat_map(|reply| &reply.shares) {
+            let size = sizes.entry(bucket).or_default();
+            size.keys += share.keys;
+            size.bytes += share.bytes;
+        }
+        let requests = answers.requests();
+        let seconds = answers.seconds();
+        let statistics = sizes.keys().chain(requests.keys()).map(|bucket| {
+            let size = sizes.get(bucket).copied().unwrap_or_default();
+            let totals = requests.get(bucket).cloned().unwrap_or_default();
+            let quantile = |quantile| totals.latency_quantile(quantile).map(|time| time.as_micros() as u64);
+            let statistics = BucketStatistics {
+                keys: size.keys.round() as u64,
+                bytes: size.bytes.round() as u64,
+                seconds,
+                reads: totals.reads,
+                writes: totals.writes,
+                errors: totals.errors,
+                limited: totals.limited,
+                p50_us: quantile(0.5),
+                p99_us: quantile(0.99),
+            };
+            ((*bucket).to_owned(), statistics)
+        });
+        let partial = answers.members(|answer| match answer {
+            Answer::Reply(reply) => reply.is_counting,
+            Answer::Silent => true,
+            Answer::Down => false,
+        });
+        (statistics.collect(), partial)
     }
 
     /// Returns rankings of one bucket or of all, which are not yet filtered by the caller's rights or cut to length.
     pub(crate) async fn hot(&self, only: Option<&Bucket>, timeout: Duration) -> HotView {
-            let query = Query { only_bucket: only.map(Bucket::to_string), with_hot_rows: true, with_sizes: false };
-            let answers = self.ask_members(&query, timeout).await;
-            let mut lists = HotLists::default();
-            let rows = HotRow::merge(answers.replies().flat_map(|reply| reply.hot_rows.clone()), usize::MAX);
-            for row in rows.into_iter().filter(HotRow::is_significant) {
-                match row.dimension() {
-                    Dimension::Key => lists.keys.push(key_entry(row)),
-                    Dimension::Group => lists.groups.push(key_entry(row)),
-                    Dimension::Client => lists.clients.push(client_entry(&row)),
-                }
+        let query = Query { only_bucket: only.map(Bucket::to_string), with_hot_rows: true, with_sizes: false };
+        let answers = self.ask_members(&query, timeout).await;
+        let mut lists = HotLists::default();
+        let rows = HotRow::merge(answers.replies().flat_map(|reply| reply.hot_rows.clone()), usize::MAX);
+        for row in rows.into_iter().filter(HotRow::is_significant) {
+            match row.dimension() {
+                Dimension::Key => lists.keys.push(key_entry(row)),
+                Dimension::Group => lists.groups.push(key_entry(row)),
+                Dimension::Client => lists.clients.push(client_entry(&row)),
             }
-            for (bucket, totals) in answers.requests() {
-                let requests = totals.requests();
-                let bytes = totals.bytes;
-                lists.buckets.push(HotEntry {
-                    bucket: Some(bucket.to_owned()),
-                    requests,
-                    bytes,
-                    ..HotEntry::default()
-                });
-            }
-            HotView {
-                seconds: answers.seconds(),
-                by_requests: lists.clone(),
-                by_bytes: lists,
-                incomplete: answers.members(|answer| !matches!(answer, Answer::Reply(_))),
-                ..HotView::default()
-            }
+        }
+        for (bucket, totals) in answers.requests() {
+            let requests = totals.requests();
+            let bytes = totals.bytes;
+            lists.buckets.push(HotEntry { bucket: Some(bucket.to_owned()), requests, bytes, ..HotEntry::default() });
+        }
+        HotView {
+            seconds: answers.seconds(),
+            by_requests: lists.clone(),
+            by_bytes: lists,
+            incomplete: answers.members(|answer| !matches!(answer, Answer::Reply(_))),
+            ..HotView::default()
+        }
     }
 }
 

@@ -9,9 +9,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::messages::{ChangedKeys, LogPosition, PollKeys};
 use super::state::Watches;
-use crate::dynamo::peers::ExtensionError;
 use crate::platform::env::bugs;
 use crate::platform::env::join::join_all;
+use crate::platform::transport::RpcError;
 use crate::protocol::types::{Bucket, StoreId};
 
 /// Time for which a member holds a poll if it has no change.
@@ -105,11 +105,11 @@ impl Link {
         let reply = if self.member == *me {
             Ok(self.watches.serve(*me, request).await)
         } else {
-            peers.send(self.member, request, PEER_TIMEOUT).await
+            peers.call(self.member, request, PEER_TIMEOUT).await
         };
         match reply {
             Ok(reply) if reply.position.is_some() => (LinkState::Following, reply),
-            Err(ExtensionError::Call(_)) => (LinkState::Unreachable, ChangedKeys::default()),
+            Err(RpcError::NotSent(_) | RpcError::Unknown(_)) => (LinkState::Unreachable, ChangedKeys::default()),
             Ok(_) | Err(_) => (LinkState::Silent, ChangedKeys::default()),
         }
     }

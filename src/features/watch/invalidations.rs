@@ -58,7 +58,7 @@ impl Watches {
         let wait_ms = wait.min(PEER_WAIT).as_millis() as u64;
         let request =
             PollKeys { bucket: bucket.to_string(), after: Some(after), wait_ms, merged: true, ..PollKeys::default() };
-        let reply = self.peers.send(home, &request, PEER_TIMEOUT).await.ok()?;
+        let reply = self.peers.call(home, &request, PEER_TIMEOUT).await.ok()?;
         // A reset costs the same on any node, and one from here ends the forwarding.
         (reply.position.is_some() && !reply.reset).then_some(reply)
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use crate::platform::transport::messages::extension::Extension;
+use crate::platform::transport::messages::rpc::NamedRpc;
 
 /// Requests the keys after a position in one of the receiver's logs, and waits up to `wait_ms` if there are none.
 #[derive(Clone, PartialEq, Message)]
@@ -25,7 +25,7 @@ pub(crate) struct PollKeys {
     pub(crate) accepts_delay: bool,
 }
 
-impl Extension for PollKeys {
+impl NamedRpc for PollKeys {
     const NAME: &'static str = "watch.poll";
     type Reply = ChangedKeys;
 }
@@ -55,7 +55,7 @@ pub(crate) struct EndPoll {
     pub(crate) poll: u64,
 }
 
-impl Extension for EndPoll {
+impl NamedRpc for EndPoll {
     const NAME: &'static str = "watch.end_poll";
     type Reply = ();
 }

@@ -181,7 +181,7 @@ impl AwaitedKeys {
                 is_outgrown.await;
                 let message = EndPoll { bucket: request.bucket.clone(), poll: filter.poll };
                 // If this is lost, the poll ends after its wait.
-                let _ = peers.send(member, &message, PEER_TIMEOUT).await;
+                let _ = peers.call(member, &message, PEER_TIMEOUT).await;
             }
             std::future::pending().await
         };

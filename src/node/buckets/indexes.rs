@@ -16,7 +16,7 @@ use crate::node::Node;
 use crate::node::state::NodeState;
 use crate::platform::env::BoxFuture;
 use crate::platform::env::join::join_all;
-use crate::platform::transport::messages::extension::Extension;
+use crate::platform::transport::messages::rpc::NamedRpc;
 use crate::protocol::index::check_name;
 use crate::protocol::ring::{Index, Layout};
 use crate::protocol::types::{Bucket, Mono, StoreId};
@@ -30,7 +30,7 @@ struct ReportBuilds {
     bucket: String,
 }
 
-impl Extension for ReportBuilds {
+impl NamedRpc for ReportBuilds {
     const NAME: &'static str = "index.builds";
     type Reply = Builds;
 }
@@ -102,7 +102,7 @@ async fn survey(node: &NodeState, bucket: &Bucket, timeout: Duration) -> Result<
         .map(|member| member.store)
         .filter(|store| *store != me && node.peers.up().is_up(*store));
     let calls = join_all(
-        others.map(|store| async move { Some((store, node.peers.send(store, request, timeout).await.ok()?)) }),
+        others.map(|store| async move { Some((store, node.peers.call(store, request, timeout).await.ok()?)) }),
     );
     let mut reports: Reports = calls.await.into_iter().flatten().collect();
 

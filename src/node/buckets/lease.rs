@@ -16,7 +16,7 @@ use super::changes::busy_error;
 use crate::dynamo::cluster::NodeContext;
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{BoxFuture, Bug};
-use crate::platform::transport::messages::extension::Extension;
+use crate::platform::transport::messages::rpc::NamedRpc;
 use crate::protocol::pacing::Backoff;
 use crate::protocol::ring::Layout;
 use crate::protocol::ring::buckets::BUCKETS_MAX;
@@ -46,7 +46,7 @@ struct LeaseReply {
     grant: Option<u64>,
 }
 
-impl Extension for LeaseRequest {
+impl NamedRpc for LeaseRequest {
     const NAME: &'static str = "buckets.lease";
     type Reply = LeaseReply;
 }
@@ -101,7 +101,7 @@ impl SettingsLeases {
             if store == this.context.replica.identity().store() {
                 return Some(this.answer(&request));
             }
-            this.context.peers.send(store, &request, RPC_TIMEOUT).await.ok()
+            this.context.peers.call(store, &request, RPC_TIMEOUT).await.ok()
         })
     }
 

@@ -99,7 +99,7 @@ async fn of_member(node: &NodeState, member: &Member, layout: &Layout, timeout: 
     if member.store == node.store() {
         local_names(&node.env, &node.replica, layout, timeout).await
     } else if node.peers.up().is_up(member.store) {
-        node.peers.send(member.store, &BucketNamesRequest {}, timeout).await.unwrap_or_default()
+        node.peers.call(member.store, &BucketNamesRequest {}, timeout).await.unwrap_or_default()
     } else {
         BucketNamesReply::default()
     }

@@ -13,7 +13,7 @@ use crate::kv::wire::{KeyDocument, PageDocument, from_base64, to_base64};
 use crate::kv::{ETag, Error, ErrorCode, KeyGap, KeyView, ListCursor, Outcome, ReplicaReport, expired, views};
 use crate::node::state::NodeState;
 use crate::platform::env::join::join_all;
-use crate::platform::transport::messages::extension::Extension;
+use crate::platform::transport::messages::rpc::NamedRpc;
 use crate::protocol::causality::{MergeRules, Object, decode_object};
 use crate::protocol::ring::{Layout, Member};
 use crate::protocol::types::{Bucket, Key};
@@ -52,7 +52,7 @@ struct StrandedReply {
     failure: Option<String>,
 }
 
-impl Extension for StrandedRequest {
+impl NamedRpc for StrandedRequest {
     const NAME: &'static str = "buckets.stranded";
     type Reply = StrandedReply;
 }
@@ -181,7 +181,7 @@ async fn ask(node: &NodeState, member: &Member, request: &StrandedRequest, timeo
         let reply = node.env.timeout(timeout, answer(node.replica.clone(), request.clone())).await;
         reply.unwrap_or_else(|_| StrandedReply::failed("its disk did not respond in time"))
     } else if node.peers.up().is_up(member.store) {
-        node.peers.send(member.store, request, timeout).await.unwrap_or_else(StrandedReply::failed)
+        node.peers.call(member.store, request, timeout).await.unwrap_or_else(StrandedReply::failed)
     } else {
         StrandedReply::failed("it is down")
     }

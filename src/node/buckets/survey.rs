@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use crate::dynamo::cluster::{LayoutSnapshot, NodeContext, WriteFences};
 use crate::dynamo::peers::Caller;
 use crate::dynamo::replica::ReplicaError;
-use crate::platform::transport::messages::extension::Extension;
+use crate::platform::transport::messages::rpc::NamedRpc;
 use crate::protocol::ring::Layout;
 use crate::protocol::types::{Bucket, StoreId};
 
@@ -49,7 +49,7 @@ enum Report {
     HasNewerLayout = 3,
 }
 
-impl Extension for RaiseFence {
+impl NamedRpc for RaiseFence {
     const NAME: &'static str = "buckets.fence";
     type Reply = FenceReply;
 }
@@ -60,7 +60,7 @@ struct LiftFence {
     id: u64,
 }
 
-impl Extension for LiftFence {
+impl NamedRpc for LiftFence {
     const NAME: &'static str = "buckets.lift_fence";
     type Reply = ();
 }
@@ -185,7 +185,7 @@ impl Survey {
         if store == replica.identity().store() {
             return local_report(&self.context, &self.request, timeout).await;
         }
-        peers.send(store, &self.request, timeout).await.map_or(Report::Unknown, |reply| reply.report())
+        peers.call(store, &self.request, timeout).await.map_or(Report::Unknown, |reply| reply.report())
     }
 
     /// Leaves the fences until the next layout is decided. Call it before proposing one.
@@ -203,7 +203,7 @@ impl Drop for Survey {
                 WriteFences(layout_manager).lift(id);
             } else {
                 // A member that misses this ends the fence by itself.
-                let lifted = peers.send(store, &LiftFence { id }, MAX_WAIT);
+                let lifted = peers.call(store, &LiftFence { id }, MAX_WAIT);
                 env.tasks.spawn(async move { drop(lifted.await) });
             }
         }

@@ -10,7 +10,8 @@ use crate::kv::admin::{CopyState, ReplicaCopy, ReplicasView, SiblingPreview};
 use crate::kv::wire::EnvelopeSibling;
 use crate::kv::{Error, SiblingView, views};
 use crate::platform::env::join::join_all;
-use crate::platform::transport::messages::{CopyStatus, Read, ReplyBody, RequestBody, Target};
+use crate::platform::transport::RpcError;
+use crate::platform::transport::messages::{CopyStatus, Read, Target};
 use crate::protocol::causality::decode_object;
 use crate::protocol::ring::{Layout, Member};
 use crate::protocol::types::ObjectId;
@@ -82,12 +83,11 @@ impl Inspector {
         }
 
         let target = Target { bucket: id.bucket.to_string(), generation, key: id.key.as_bytes().clone() };
-        let read = RequestBody::Read(Read::for_recovery(target, None));
-        let reply = self.peers.call(owner.store, read, 0, timeout).await.map_err(|_| CopyState::Unreachable)?;
-        match reply.into_body() {
-            Some(ReplyBody::Copy(copy)) if copy.held() == CopyStatus::Nothing => Err(CopyState::Missing),
-            Some(ReplyBody::Copy(copy)) => copy.record.ok_or(CopyState::Failed),
-            _ => Err(CopyState::Failed),
+        match self.peers.call(owner.store, &Read::for_recovery(target, None), timeout).await {
+            Ok(copy) if copy.held() == CopyStatus::Nothing => Err(CopyState::Missing),
+            Ok(copy) => copy.record.ok_or(CopyState::Failed),
+            Err(RpcError::Refused(_)) => Err(CopyState::Failed),
+            Err(_) => Err(CopyState::Unreachable),
         }
     }
 }

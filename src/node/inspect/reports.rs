@@ -9,7 +9,7 @@ use crate::kv::admin::{
     FaultView, HealthWarning, LatencyBucket, NodeEntry, NodeReport, NodesView, RequestCounts, StalenessView,
 };
 use crate::platform::env::join::join_all;
-use crate::platform::transport::messages::extension::Extension;
+use crate::platform::transport::messages::rpc::NamedRpc;
 use crate::protocol::ring::Member;
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -22,7 +22,7 @@ struct ReportReply {
     json: Bytes,
 }
 
-impl Extension for ReportRequest {
+impl NamedRpc for ReportRequest {
     const NAME: &'static str = "node.report";
     type Reply = ReportReply;
 }
@@ -51,7 +51,7 @@ impl Inspector {
         }
 
         let reply = if peers.up().is_up(member.store) {
-            peers.send(member.store, &ReportRequest {}, timeout).await.ok()
+            peers.call(member.store, &ReportRequest {}, timeout).await.ok()
         } else {
             None
         };

@@ -16,7 +16,6 @@ use crate::kv::{Error, ErrorCode, ErrorReason};
 use crate::node::NodeServices;
 use crate::node::state::NodeState;
 use crate::platform::env::join::join_all;
-use crate::platform::transport::messages::RequestBody;
 use crate::platform::transport::messages::layouts::Layouts;
 use crate::protocol::ring::{Layout, Member, change, drops_majority};
 use crate::protocol::types::{Mono, StoreId};
@@ -308,10 +307,10 @@ impl<'a> Departure<'a> {
         let peers = &self.node.peers;
         let since = snapshot.newest().version() + u64::from(snapshot.is_member());
         let up = peers.up();
-        let query = |member: &Member| peers.call(member.store, RequestBody::Layouts(Layouts { since }), 0, RPC_TIMEOUT);
+        let query = |member: &Member| peers.call_for_answer(member.store, &Layouts { since }, RPC_TIMEOUT);
         let members = snapshot.newest().members().iter();
         let calls: Vec<_> = members.filter(|member| up.is_up(member.store)).map(query).collect();
-        let oldest = join_all(calls).await.into_iter().flatten().map(|reply| reply.head).min();
+        let oldest = join_all(calls).await.into_iter().flatten().map(|answer| answer.newest_layout).min();
         oldest.is_some_and(|version| version >= since)
     }
 }

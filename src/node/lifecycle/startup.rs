@@ -18,10 +18,10 @@ use crate::dynamo::cluster::{
     NodeContext, Precautions, stored_chain,
 };
 use crate::dynamo::coordinator::{Coordinator, CoordinatorLimits, other_attempts, predecessors};
-use crate::dynamo::peers::{Peers, Rejections, Services};
+use crate::dynamo::peers::{Peers, Rejections};
 use crate::dynamo::repair::{self, WorkerRegistry};
 use crate::dynamo::replica::{Identity, Replica, ReplicaError, ReplicaOptions, WriteBlockReason};
-use crate::dynamo::service::DataService;
+use crate::dynamo::service;
 use crate::features::atomic::Proposer;
 use crate::features::cache::Cache;
 use crate::features::collections::Collections;
@@ -185,7 +185,6 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     let cluster_service =
         ClusterService::new(&env, peers.clone(), layout_manager.clone(), options, memory, precautions);
 
-    let data = Arc::new(DataService::new(coordinator.clone()));
     let buckets = BucketSettingsManager::load(&env, replica.clone(), peers.clone(), layout_manager.clone())?;
     let gossiper = Gossiper::new(
         &env,
@@ -210,12 +209,10 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     let cache = Cache::new(&context, &buckets, &node_options.cache, fleet_watermark)?;
     let watches = Watches::start(&context, &cache);
     let broker = Broker::start(&context);
-    let gossip = Arc::new(gossiper.clone());
 
-    data.serve_relayed_writes();
-    coordinator.serve_ranges();
-    coordinator.serve_extended_writes();
-    data.serve_merkle_slices();
+    cluster_service.serve();
+    gossiper.serve();
+    service::serve(&coordinator);
     predecessors::serve(&coordinator);
     other_attempts::serve(&coordinator);
     let page_cache_bytes = node_options.resources.responses / 2;
@@ -242,7 +239,7 @@ fn assemble(parts: NodeParts) -> Result<NodeState, StartError> {
     let keys = Arc::clone(&meter.token_keys);
     let usage = Usage::start(&context, &buckets, &cache, meter);
 
-    peers.open(Services { cluster: Arc::new(cluster_service.clone()), gossip, data });
+    peers.open();
     Ok(NodeState {
         env,
         current_config: ArcSwap::from_pointee(config.clone()),

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use tracing::{debug, warn};
 
 use crate::dynamo::cluster::NodeContext;
-use crate::dynamo::peers::ExtensionError;
 use crate::dynamo::replica::{Replica, ReplicaError, StrandedKeys};
 use crate::node::state::NodeState;
-use crate::platform::transport::messages::extension::Extension;
+use crate::platform::transport::RpcError;
+use crate::platform::transport::messages::rpc::NamedRpc;
 use crate::protocol::causality::decode_object;
 use crate::protocol::types::{Bucket, Key, ObjectId, Setting, StoreId};
 
@@ -32,7 +32,7 @@ struct Kept {
     is_kept: bool,
 }
 
-impl Extension for KeepStranded {
+impl NamedRpc for KeepStranded {
     const NAME: &'static str = "buckets.keep_stranded";
     type Reply = Kept;
 }
@@ -42,7 +42,7 @@ enum PassError {
     #[error(transparent)]
     Read(#[from] ReplicaError),
     #[error(transparent)]
-    Peer(#[from] ExtensionError),
+    Peer(#[from] RpcError),
     #[error("the member is leaving too, or cannot store them")]
     Refused,
 }
@@ -89,7 +89,7 @@ async fn pass(node: &NodeState, bucket: &Bucket, receiver: StoreId) -> Result<()
         next = keys.last().filter(|_| page.has_more).cloned();
 
         let request = KeepStranded { bucket: bucket.to_string(), keys, records };
-        if !node.peers.send(receiver, &request, RPC_TIMEOUT).await?.is_kept {
+        if !node.peers.call(receiver, &request, RPC_TIMEOUT).await?.is_kept {
             return Err(PassError::Refused);
         }
     }

@@ -2,7 +2,56 @@
 
 use thiserror::Error;
 
-/// Failure of a peer call. The variant shows whether the peer may have received the request.
+use super::messages::{RefusalCode, RefusalReply};
+
+/// The reason that a call has no reply. The variant shows whether the peer may have executed the request (I-HONEST).
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub(crate) enum RpcError {
+    /// The peer did not receive the request.
+    #[error(transparent)]
+    NotSent(CallError),
+    /// The peer received the request, and declined it.
+    #[error("refused: {}", .0.detail)]
+    Refused(RefusalReply),
+    /// The peer may have executed the request, or may still do so.
+    #[error(transparent)]
+    Unknown(CallError),
+}
+
+impl From<CallError> for RpcError {
+    fn from(error: CallError) -> Self {
+        if error.is_definitely_undelivered() { Self::NotSent(error) } else { Self::Unknown(error) }
+    }
+}
+
+impl RpcError {
+    /// Creates the error for a reply that does not fit the request with this name.
+    pub(crate) fn unreadable_reply(name: &str) -> Self {
+        Self::Unknown(CallError::Lost(format!("unreadable reply to {name}")))
+    }
+
+    /// Returns the peer's reason, if it has refused the request.
+    pub(crate) fn refusal(&self) -> Option<RefusalCode> {
+        if let Self::Refused(refusal) = self { Some(refusal.why()) } else { None }
+    }
+
+    /// Returns the error's text. That of a refusal is the peer's own, without a prefix.
+    pub(crate) fn detail(&self) -> String {
+        if let Self::Refused(refusal) = self { refusal.detail.clone() } else { self.to_string() }
+    }
+
+    /// Returns whether no process accepted the call. A full local queue is no evidence about the peer.
+    pub(crate) const fn reached_no_process(&self) -> bool {
+        matches!(self, Self::NotSent(error) if !matches!(error, CallError::Busy(_)))
+    }
+
+    /// See [`CallError::found_no_listener`].
+    pub(crate) const fn found_no_listener(&self) -> bool {
+        matches!(self, Self::NotSent(error) if error.found_no_listener())
+    }
+}
+
+/// Failure of a transport to carry a call. The variant shows whether the peer may have received the request.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum CallError {
     /// The request was never written to an established connection, so the peer cannot have received it.

@@ -1,4 +1,5 @@
-//! The core messages exchanged between nodes. Each feature defines its own messages as an `extension`.
+//! The core messages exchanged between nodes. `rpc` pairs each request with its reply, and lets a feature
+//! define its own messages.
 //!
 //! Messages are protobuf. Field numbers are never reused, which keeps rolling upgrades safe. Objects are sent in their
 //! storage format (`causality::codec`). Every request carries the sender's newest layout version and the layout in
@@ -10,8 +11,6 @@ pub(crate) mod backup;
 pub(crate) mod bucket_names;
 pub mod buckets;
 pub(crate) mod changes;
-pub(crate) mod extended_write;
-pub(crate) mod extension;
 pub(crate) mod fleet;
 pub mod gc;
 pub mod gossip;
@@ -25,9 +24,9 @@ pub(crate) mod observations;
 pub(crate) mod other_attempts;
 pub(crate) mod predecessors;
 pub(crate) mod probes;
-pub(crate) mod protocol_2;
 pub(crate) mod relay;
 pub(crate) mod replacement;
+pub(crate) mod rpc;
 pub mod snapshot;
 mod unseen;
 
@@ -42,7 +41,10 @@ use lists::{List, ListKeysReply};
 use merkle::{CompareRoots, Descend, Descended, RootsCompared};
 use snapshot::{SnapshotStepReply, SnapshotStepRequest};
 
-pub(crate) use self::header::RequestHeader;
+pub(crate) use self::header::{CountedLayouts, RequestHeader};
+use super::RpcError;
+use crate::protocol::causality::ExpiryChange;
+use crate::protocol::types::retry::AttemptLookup;
 
 /// A request from one node to another.
 #[derive(Clone, PartialEq, Message)]
@@ -59,7 +61,7 @@ pub struct Request {
     /// Request payload.
     #[prost(
         oneof = "RequestBody",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 29, 30, 31, 40, 41, 42, 55, 60"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 29, 30, 31, 40, 41, 42, 55, 60, 70"
     )]
     pub ask: Option<RequestBody>,
     /// Older layout versions in which the quorum is also counted, newest first. Used by writes during a layout change.
@@ -77,6 +79,7 @@ pub struct Request {
 
 /// Payload of a peer request.
 #[derive(Clone, PartialEq, Oneof)]
+#[allow(clippy::large_enum_variant, reason = "a box would cost each forwarded write an allocation")]
 pub enum RequestBody {
     /// Queries a node's identity and cluster membership. Allowed before cluster bootstrap.
     #[prost(message, tag = "10")]
@@ -148,6 +151,20 @@ pub enum RequestBody {
     /// Runs one step of a cluster snapshot, or lists the receiver's snapshots.
     #[prost(message, tag = "60")]
     Snapshot(SnapshotStepRequest),
+    /// Any other message, which its name identifies.
+    #[prost(message, tag = "70")]
+    Named(Named),
+}
+
+/// A message that has no variant of its own.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Named {
+    /// The name under which its handler is registered.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// The encoded message.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub payload: Bytes,
 }
 
 /// Reply to a peer request.
@@ -159,7 +176,7 @@ pub struct Reply {
     /// Reply payload.
     #[prost(
         oneof = "ReplyBody",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 42, 55, 60"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 42, 55, 60, 70"
     )]
     pub tell: Option<ReplyBody>,
 }
@@ -233,6 +250,9 @@ pub enum ReplyBody {
     /// Reply to [`RequestBody::Snapshot`].
     #[prost(message, tag = "60")]
     Snapshot(SnapshotStepReply),
+    /// The encoded reply to [`RequestBody::Named`].
+    #[prost(bytes = "bytes", tag = "70")]
+    Named(Bytes),
 }
 
 /// Object identifier: bucket, bucket generation and key.
@@ -521,6 +541,18 @@ pub struct ForwardedWrite {
     /// Session floor that the object must cover before the write gets its version; see [`ForwardedRead::floor`].
     #[prost(bytes = "bytes", optional, tag = "50")]
     pub floor: Option<Bytes>,
+    /// Fixed expiry time of the value, in milliseconds since the Unix epoch.
+    #[prost(uint64, optional, tag = "51")]
+    pub expires_at_ms: Option<u64>,
+    /// For a retry, the time before which no other attempt was applied, in milliseconds since the Unix epoch.
+    #[prost(uint64, optional, tag = "52")]
+    pub first_attempt_ms: Option<u64>,
+    /// Whether the coordinator must look for another attempt of the request.
+    #[prost(enumeration = "AttemptLookup", tag = "53")]
+    pub lookup: i32,
+    /// Effect of the write on the key's expiry. A receiver reads an unknown value as the default.
+    #[prost(enumeration = "ExpiryChange", tag = "54")]
+    pub expiry: i32,
 }
 
 /// Value and metadata of a client write.
@@ -765,10 +797,10 @@ impl Request {
 
     /// Returns whether the receiver is to coordinate a client's write.
     pub(crate) fn is_forwarded_write(&self) -> bool {
-        self.ask.as_ref().is_some_and(|body| {
-            matches!(body, RequestBody::HandedWrite(_))
-                || extension::name_of(body).is_some_and(|name| extension::forwarded_writes::ALL.contains(&name))
-        })
+        match &self.ask {
+            Some(RequestBody::Named(named)) => rpc::forwarded_writes::ALL.contains(&named.name.as_str()),
+            body => matches!(body, Some(RequestBody::HandedWrite(_))),
+        }
     }
 }
 
@@ -786,22 +818,9 @@ impl Read {
     pub(crate) const fn is_for_recovery(&self) -> bool {
         self.to_mend
     }
-
-    /// Returns the request that reads the object from a fallback's hints.
-    pub(crate) const fn of_hints(self) -> RequestBody {
-        RequestBody::ReadKept(self)
-    }
 }
 
 impl Reply {
-    pub(crate) const fn body(&self) -> Option<&ReplyBody> {
-        self.tell.as_ref()
-    }
-
-    pub(crate) fn into_body(self) -> Option<ReplyBody> {
-        self.tell
-    }
-
     /// Creates a reply with the given payload.
     #[must_use]
     pub fn new(body: ReplyBody) -> Self {
@@ -816,20 +835,18 @@ impl Reply {
 }
 
 impl WriteOutcome {
-    /// Converts the reply to a single write into a batch outcome.
+    /// Converts the result of a single write into a batch outcome.
     #[must_use]
-    pub fn of(body: Option<ReplyBody>) -> Self {
-        match body {
-            Some(ReplyBody::Written(written)) => Self { written: Some(written), refused: None },
-            Some(ReplyBody::Refused(refused)) => Self { written: None, refused: Some(refused) },
-            _ => Self::default(),
+    pub fn of(result: Result<WriteAck, RefusalReply>) -> Self {
+        match result {
+            Ok(written) => Self { written: Some(written), refused: None },
+            Err(refused) => Self { written: None, refused: Some(refused) },
         }
     }
 
-    /// Converts the outcome back into the reply to a single write.
-    #[must_use]
-    pub(crate) fn into_reply_body(self) -> Option<ReplyBody> {
-        self.written.map(ReplyBody::Written).or(self.refused.map(ReplyBody::Refused))
+    /// Converts the outcome back into the result of a single write.
+    pub(crate) fn into_result(self) -> Result<WriteAck, RpcError> {
+        self.written.ok_or_else(|| self.refused.map_or_else(|| RpcError::unreadable_reply("write"), RpcError::Refused))
     }
 }
 
@@ -838,6 +855,10 @@ impl RefusalReply {
     #[must_use]
     pub fn new(reason: RefusalCode, detail: impl Into<String>) -> Self {
         Self { why: reason.into(), detail: detail.into(), live: Vec::new() }
+    }
+
+    pub(crate) fn malformed(detail: impl ToString) -> Self {
+        Self::new(RefusalCode::Malformed, detail.to_string())
     }
 }
 

@@ -22,8 +22,8 @@ pub mod messages;
 pub mod noise;
 pub mod tcp;
 
-pub(crate) use error::Unsent;
 pub use error::{CallError, Rejection, RejectionCause};
+pub(crate) use error::{RpcError, Unsent};
 use handshake::Secrets;
 use messages::{Reply, Request};
 

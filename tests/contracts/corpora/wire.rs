@@ -182,11 +182,8 @@ fn replies() -> Vec<(&'static str, Reply)> {
             "written-each",
             Reply::new(ReplyBody::WrittenEach(WriteBatchReply {
                 each: vec![
-                    WriteOutcome::of(Some(ReplyBody::Written(WriteAck { flushed: false, layouts: vec![2] }))),
-                    WriteOutcome::of(Some(ReplyBody::Refused(messages::RefusalReply::new(
-                        RefusalCode::Sealed,
-                        "too old",
-                    )))),
+                    WriteOutcome::of(Ok(WriteAck { flushed: false, layouts: vec![2] })),
+                    WriteOutcome::of(Err(messages::RefusalReply::new(RefusalCode::Sealed, "too old"))),
                 ],
             })),
         ),

@@ -7,7 +7,9 @@ use std::time::Duration;
 use prost::Message;
 use quorate::platform::env::{BoxFuture, Env};
 use quorate::platform::transport::handshake::{PREVIOUS_PROTOCOL, PROTOCOLS};
-use quorate::platform::transport::messages::{ReadReply, RefusalCode, Reply, ReplyBody, Request, RequestBody};
+use quorate::platform::transport::messages::{
+    Named, Read, ReadReply, RefusalCode, Reply, ReplyBody, Request, RequestBody, Target,
+};
 use quorate::platform::transport::tcp::{TcpConfig, TcpTransport, TokioNet};
 use quorate::platform::transport::{CallError, Handler, Hello, RejectionCause, Transport};
 use quorate::protocol::types::StoreId;
@@ -132,6 +134,29 @@ async fn previous_release_is_served_and_asked_once_for_each_process() {
         pair.serve();
     }
     assert_eq!(pair.earlier_handler.queries.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test]
+async fn named_messages_are_converted_only_on_connections_to_the_previous_release() {
+    let pair = Pair::start(PREVIOUS_PROTOCOL, Ok("0.8")).await;
+    let other = Side::bind(3, PROTOCOLS).await;
+    other.transport.serve(other.hello.clone(), EarlierNode::new(Ok("0.9")));
+    let reply_to = async |from: &Side, to: &Side, body: RequestBody| {
+        let address = to.transport.local_address().unwrap();
+        from.transport.call(address, None, Request::new(body), TIMEOUT).await.unwrap().reply.tell.unwrap()
+    };
+
+    // An `EarlierNode` answers only the old form of this message.
+    let named = RequestBody::Named(Named { name: "join.release".into(), ..Named::default() });
+    let release = ReplyBody::Named("0.8".to_owned().encode_to_vec().into());
+    assert_eq!(reply_to(&other, &pair.earlier, named.clone()).await, release);
+    assert!(matches!(reply_to(&pair.current, &other, named).await, ReplyBody::Refused(_)));
+
+    // The handler of `current` refuses every hint read, so a reply comes from the connection.
+    let target = Target { bucket: "/atomic.supported".into(), ..Target::default() };
+    let probe = RequestBody::ReadKept(Read { target, ..Read::default() });
+    assert!(matches!(reply_to(&pair.earlier, &pair.current, probe.clone()).await, ReplyBody::Copy(_)));
+    assert!(matches!(reply_to(&other, &pair.current, probe).await, ReplyBody::Refused(_)));
 }
 
 #[tokio::test]

@@ -54,7 +54,7 @@ async fn put_hastily(world: &World, machine: usize, value: &str) {
 }
 
 fn is_message(body: &RequestBody, name: &str) -> bool {
-    matches!(body, RequestBody::ReadKept(read) if read.target.bucket == format!("/cache.{name}"))
+    matches!(body, RequestBody::Named(named) if named.name == format!("cache.{name}"))
 }
 
 async fn acknowledged_write_is_on_a_slow_owner(time: SimTime, bug: Bug) -> bool {
@@ -238,7 +238,7 @@ async fn new_owner_drops_what_a_lagging_writer_replaced(time: SimTime, bug: Bug)
     let (world, [a, b, ..]) = four_nodes(time, bug, 3).await;
     world.create_cache(json!({"n": 1})).await;
     world.lose(move |from, to, body| {
-        (from == a || to == a) && !matches!(body, RequestBody::ReadKept(_) | RequestBody::Heartbeat(_))
+        (from == a || to == a) && !matches!(body, RequestBody::Named(_) | RequestBody::Heartbeat(_))
     });
     let cache = world.cluster.node(b).unwrap().open_bucket("cache").unwrap();
     // The change is decided, but cannot complete without `a`.

@@ -264,7 +264,7 @@ fn request_on_an_unused_prefix_reads_no_log_while_other_keys_change() {
         let reads = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
         let counter = std::sync::Arc::clone(&reads);
         world.lose(move |_, _, request| {
-            let is_log_read = matches!(request, RequestBody::ReadKept(read) if read.target.bucket == "/changes.read");
+            let is_log_read = matches!(request, RequestBody::Named(named) if named.name == "changes.read");
             counter.fetch_add(is_log_read.into(), std::sync::atomic::Ordering::Relaxed);
             false
         });

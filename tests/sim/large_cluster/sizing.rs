@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use prost::Message as _;
-use quorate::kv::admin::{WorkerCommand};
+use quorate::kv::admin::WorkerCommand;
 use quorate::node::NodeConfig;
 use quorate::platform::transport::frame::HEADER_LEN;
 use quorate::platform::transport::messages::{Request, RequestBody};
@@ -182,7 +182,7 @@ fn kind(request: &Request) -> String {
     match request.ask.as_ref().unwrap() {
         // Formatting the most frequent request would dominate the run.
         RequestBody::Heartbeat(_) => "heartbeat".to_owned(),
-        RequestBody::ReadKept(read) if read.target.bucket.starts_with('/') => read.target.bucket[1..].to_owned(),
+        RequestBody::Named(named) => named.name.clone(),
         other => format!("{other:?}").split('(').next().unwrap().to_lowercase(),
     }
 }

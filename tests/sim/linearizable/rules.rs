@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::Version;
 use quorate::dynamo::replica::Reserve;
-use quorate::kv::admin::{WorkerCommand};
+use quorate::kv::admin::WorkerCommand;
 use quorate::listing::ListOptions;
 use quorate::options::{Lifetime, ReadOptions, WriteOptions, WriteRequest};
 use quorate::platform::transport::messages::RequestBody;
@@ -33,7 +33,7 @@ async fn start(time: SimTime, broken: Bug) -> (World, [usize; 4]) {
 }
 
 fn is_vote(request: &RequestBody) -> bool {
-    matches!(request, RequestBody::ReadKept(read) if read.target.bucket == "/atomic.vote")
+    matches!(request, RequestBody::Named(named) if named.name == "atomic.vote")
 }
 
 fn is_repair(request: &RequestBody) -> bool {

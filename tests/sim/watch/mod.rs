@@ -204,9 +204,9 @@ async fn wait_sees_a_purge(time: SimTime, bug: Bug) -> bool {
 /// Sends a call to a member that refuses the polls of watches, as one that is starting does.
 fn send_to_silent_member(mut call: Call) -> Response {
     if call.is_message("watch.poll")
-        && let Some(RequestBody::ReadKept(read)) = &mut call.request.ask
+        && let Some(RequestBody::Named(named)) = &mut call.request.ask
     {
-        read.target.bucket = "/unknown".into();
+        named.name = "unknown".into();
     }
     call.send()
 }
@@ -360,7 +360,7 @@ async fn near_cache_learns_of_a_write_during_a_cut(time: SimTime, bug: Bug) -> b
 async fn near_cache_drops_what_a_lost_replica_returned(time: SimTime, bug: Bug) -> bool {
     let (world, [a, _, c, d]) = four_nodes(time, bug, store()).await;
     world.lose(move |from, to, body| {
-        (from == c || to == c) && !matches!(body, RequestBody::ReadKept(_) | RequestBody::Heartbeat(_))
+        (from == c || to == c) && !matches!(body, RequestBody::Named(_) | RequestBody::Heartbeat(_))
     });
     put(&node(&world, a), key(), "new").await;
     let (near, client) = near_cache(&world, c, d);

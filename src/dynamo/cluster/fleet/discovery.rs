@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Fleet;
-use crate::dynamo::peers::ExtensionError;
-use crate::platform::transport::{CallError, RejectionCause};
+use crate::platform::transport::{CallError, RejectionCause, RpcError};
 use crate::protocol::ring::Chain;
 use crate::protocol::ring::fleet::rules::Report;
 use crate::protocol::types::sync::Mutex;
@@ -42,7 +41,7 @@ impl<'a> Discovery<'a> {
     /// Checks that an instance of this fleet listens at a seed address. Only then may this node ask it for admission.
     pub(in crate::dynamo::cluster) async fn check(&self, address: &str, timeout: Duration) -> Result<(), CallError> {
         let result = self.fleet.query(address, timeout).await;
-        let is_refused = matches!(&result, Err(ExtensionError::Call(error)) if error.found_no_listener());
+        let is_refused = result.as_ref().is_err_and(RpcError::found_no_listener);
         let is_missing = self.fleet.inner.options.allow_missing_seeds && self.fleet.inner.seeds.is_missing(address);
 
         let mut findings = self.findings.lock();
@@ -56,7 +55,7 @@ impl<'a> Discovery<'a> {
                 findings.reports.insert(answer.store, answer.report);
                 Ok(())
             }
-            Err(ExtensionError::Call(error)) => Err(error),
+            Err(RpcError::NotSent(error) | RpcError::Unknown(error)) => Err(error),
             Err(error) => Err(CallError::rejected(RejectionCause::Other, error.to_string())),
         }
     }

@@ -14,9 +14,9 @@ use crate::dynamo::cluster::{LayoutSnapshot, NodeContext};
 use crate::dynamo::peers::target_of;
 use crate::dynamo::replica::{Inventory, ReplicaError, name_of};
 use crate::platform::env::join::join_all;
-use crate::platform::transport::CallError;
+use crate::platform::transport::RpcError;
 use crate::platform::transport::messages::fleet::ConfirmCopy;
-use crate::platform::transport::messages::{MAX_WRITES_PER_REQUEST, ReplyBody, RequestBody, Write, Writes};
+use crate::platform::transport::messages::{MAX_WRITES_PER_REQUEST, Write, WriteOutcome, Writes};
 use crate::protocol::ring::Member;
 use crate::protocol::ring::movers::stored_placements;
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
@@ -31,11 +31,15 @@ enum CopyError {
     #[error(transparent)]
     Read(#[from] ReplicaError),
     #[error(transparent)]
-    Call(#[from] CallError),
+    Call(RpcError),
     #[error("the member refused a write: {0}")]
     Refused(String),
-    #[error("the member sent an unexpected reply")]
-    UnexpectedReply,
+}
+
+impl From<RpcError> for CopyError {
+    fn from(error: RpcError) -> Self {
+        if let RpcError::Refused(refusal) = error { Self::Refused(refusal.detail) } else { Self::Call(error) }
+    }
 }
 
 pub(crate) struct Evacuation<'a> {
@@ -91,7 +95,7 @@ impl<'a> Evacuation<'a> {
 
         let confirmation =
             ConfirmCopy { until_layout: newest.members().iter().any(lacks_copy).then(|| newest.version()) };
-        let confirm = |receiver: &StoreId| self.node.peers.send(*receiver, &confirmation, RPC_TIMEOUT);
+        let confirm = |receiver: &StoreId| self.node.peers.call(*receiver, &confirmation, RPC_TIMEOUT);
         let replies = join_all(self.receivers.iter().map(confirm).collect::<Vec<_>>()).await;
         replies.iter().all(Result::is_ok) && self.is_complete()
     }
@@ -145,17 +149,18 @@ impl<'a> Evacuation<'a> {
         let mut last_refusal = String::new();
         for _ in 0..MAX_ATTEMPTS {
             let older = self.snapshot.live().into_iter().rev().skip(1).collect();
-            let request = RequestBody::Writes(Writes { writes: writes.clone() });
+            let request = Writes { writes: writes.clone() };
             let call = self.node.peers.call_in(receiver, request, self.snapshot.newest().version(), older, RPC_TIMEOUT);
-            let outcomes = match call.await?.into_body() {
-                Some(ReplyBody::WrittenEach(batch)) if batch.each.len() == writes.len() => batch.each,
-                Some(ReplyBody::Refused(refusal)) => return Err(CopyError::Refused(refusal.detail)),
-                _ => return Err(CopyError::UnexpectedReply),
-            };
+            // A missing outcome fails the copy, as an unreadable one does.
+            let outcomes = call.await?.each.into_iter().chain(std::iter::repeat(WriteOutcome::default()));
             for (write, outcome) in std::mem::take(&mut writes).into_iter().zip(outcomes) {
-                if let ReplyBody::Refused(refusal) = outcome.into_reply_body().ok_or(CopyError::UnexpectedReply)? {
-                    last_refusal = refusal.detail;
-                    writes.push(write);
+                match outcome.into_result() {
+                    Ok(_) => {}
+                    Err(RpcError::Refused(refusal)) => {
+                        last_refusal = refusal.detail;
+                        writes.push(write);
+                    }
+                    Err(error) => return Err(error.into()),
                 }
             }
             if writes.is_empty() {

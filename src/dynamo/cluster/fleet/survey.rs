@@ -10,11 +10,10 @@ use bytes::Bytes;
 use super::wire::Answer;
 use super::{Fleet, Inner};
 use crate::dynamo::cluster::{JoinState, LayoutSnapshot};
-use crate::dynamo::peers::ExtensionError;
 use crate::platform::env::Bug;
 use crate::platform::env::join::join_all;
 use crate::platform::transport::messages::fleet::{FleetReply, QueryFleet};
-use crate::platform::transport::{CallError, Hello};
+use crate::platform::transport::{CallError, Hello, RpcError};
 use crate::protocol::ring::fleet::rules::{Absence, Report, Reports, can_spare, has_majority};
 use crate::protocol::ring::fleet::{History, RegionalCopy, Transferred};
 use crate::protocol::ring::{Layout, Member};
@@ -183,14 +182,14 @@ impl Fleet {
     }
 
     /// Queries the instance at `address`. One of another fleet counts as a node of another cluster.
-    pub(super) async fn query(&self, address: &str, timeout: Duration) -> Result<Answer, ExtensionError> {
+    pub(super) async fn query(&self, address: &str, timeout: Duration) -> Result<Answer, RpcError> {
         let Inner { node, seeds, is_leaving, .. } = &*self.inner;
         let snapshot = node.layout_manager.snapshot();
         let host = snapshot.as_ref().filter(|snapshot| snapshot.is_guest()).map(|snapshot| snapshot.newest().cluster());
         let guest_of = host.map(|cluster| Bytes::copy_from_slice(cluster.as_bytes())).unwrap_or_default();
         let query = QueryFleet { is_leaving: is_leaving.get(), seed_names: seeds.names(), guest_of };
 
-        let reply = node.peers.send_to_address(address, &query, timeout).await?;
+        let reply = node.peers.call_address(address, None, &query, timeout).await?.reply?;
         let answer = Answer::decode(&reply).ok_or_else(|| CallError::Lost("its report is unreadable".into()))?;
         let is_known = snapshot.is_some_and(|snapshot| {
             snapshot.newest().member_by_store(answer.store).is_some()
@@ -213,8 +212,8 @@ impl Fleet {
     async fn probe(&self, address: &str) -> Probed {
         match self.query(address, QUERY_TIMEOUT).await {
             Ok(answer) => Probed::Answered(answer),
-            Err(ExtensionError::Call(CallError::OtherCluster(_))) => Probed::Vacant,
-            Err(ExtensionError::Call(error)) if error.found_no_listener() => Probed::Vacant,
+            Err(RpcError::NotSent(CallError::OtherCluster(_))) => Probed::Vacant,
+            Err(error) if error.found_no_listener() => Probed::Vacant,
             Err(_) if self.inner.node.env.buggify.injects(Bug::SilenceIsGone) => Probed::Vacant,
             Err(_) => Probed::Silent,
         }

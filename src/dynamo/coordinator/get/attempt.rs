@@ -19,7 +19,8 @@ use crate::dynamo::replica::{MergeRequest, ReplicaError};
 use crate::kv::{Counted, Error, ErrorCode};
 use crate::platform::env::{BoxFuture, bugs};
 use crate::platform::request::Step;
-use crate::platform::transport::messages::{RefusalCode, ReplyBody, RequestBody, Write};
+use crate::platform::transport::RpcError;
+use crate::platform::transport::messages::{RefusalCode, Write};
 use crate::protocol::causality::{Object, encode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::quorum::{Explain, GetAction, GetCore, GetFailure, ReadPlan, ReplicaReply, Requirement};
@@ -397,13 +398,13 @@ impl ReadAttempt {
         let write =
             Write { target: self.located.target(), record, epoch: self.epochs.epoch.0, flush: false, repair: true };
         let budget = if awaited { coordinator.time_left(self.deadline) } else { BACKGROUND_REPAIR_TIMEOUT };
-        let call = coordinator.call_replica(&self.located, to, RequestBody::Write(write), budget);
+        let call = coordinator.call_replica(&self.located, to, write, budget);
 
         let counts = self.hold.layouts_of(to);
         Box::pin(async move {
-            let ok = match call.await.map(|reply| reply.into_body()) {
+            let ok = match call.await {
                 // The repair counts only if the replica accepted it in every required layout.
-                Ok(Some(ReplyBody::Written(written))) => {
+                Ok(written) => {
                     let counted = counts.iter().all(|layout| written.layouts.contains(layout));
                     if awaited && !counted {
                         // The replica has retired a layout. Once this node has too, it can retry the read.
@@ -411,11 +412,11 @@ impl ReadAttempt {
                     }
                     counted
                 }
-                Ok(Some(ReplyBody::Refused(refused))) if is_layout_mismatch(refused.why()) => {
+                Err(RpcError::Refused(refused)) if is_layout_mismatch(refused.why()) => {
                     coordinator.sync_layouts_with(to).await;
                     false
                 }
-                Ok(Some(ReplyBody::Refused(refused))) if refused.why() == RefusalCode::Sealed => {
+                Err(RpcError::Refused(refused)) if refused.why() == RefusalCode::Sealed => {
                     return Event::Sealed(to);
                 }
                 _ => false,

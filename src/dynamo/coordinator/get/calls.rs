@@ -7,11 +7,11 @@ use bytes::Bytes;
 
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::record_memory::RecordPermit;
-use crate::dynamo::coordinator::replies::{classify_call_error, is_layout_mismatch, reply_of_body, reply_of_read};
+use crate::dynamo::coordinator::replies::{is_layout_mismatch, reply_of_call, reply_of_read};
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::platform::env::BoxFuture;
 use crate::platform::request::Step;
-use crate::platform::transport::messages::{Read, ReplyBody, RequestBody};
+use crate::platform::transport::messages::Read;
 use crate::protocol::gc::Epoch;
 use crate::protocol::quorum::ReplicaReply;
 use crate::protocol::types::{Digest, StoreId};
@@ -118,24 +118,17 @@ pub(super) fn ask_peer(
     let coordinator = coordinator.clone();
 
     Box::pin(async move {
-        let call = coordinator.inner.peers.traced(trace).call(to, RequestBody::Read(read), version, budget);
+        let call = coordinator.inner.peers.traced(trace).call_in(to, read, version, Vec::new(), budget);
         let reply = call.await;
         if let Some(hedge) = hedge {
             hedge.end(coordinator.now());
         }
 
-        let body = match reply {
-            Ok(reply) => reply.into_body(),
-            Err(error) => return Event::Replied(to, ReplicaReply::NoVote(classify_call_error(&error)), NO_EPOCHS),
-        };
-
-        let epochs = match &body {
-            Some(ReplyBody::Copy(copy)) => GcEpochs { epoch: Epoch(copy.epoch), sealed: Epoch(copy.sealed) },
-            _ => NO_EPOCHS,
-        };
-        if matches!(&body, Some(ReplyBody::Refused(refused)) if is_layout_mismatch(refused.why())) {
+        let epochs =
+            reply.as_ref().map_or(NO_EPOCHS, |copy| GcEpochs { epoch: Epoch(copy.epoch), sealed: Epoch(copy.sealed) });
+        if matches!(&reply, Err(error) if error.refusal().is_some_and(is_layout_mismatch)) {
             coordinator.sync_layouts_with(to).await;
         }
-        Event::Replied(to, reply_of_body(body), epochs)
+        Event::Replied(to, reply_of_call(reply), epochs)
     })
 }

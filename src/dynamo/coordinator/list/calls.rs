@@ -10,11 +10,10 @@ use super::{FoundKey, ListPlan};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::coordinator::replies::{classify_call_error, classify_refusal, is_layout_mismatch};
 use crate::dynamo::coordinator::state::Coordinator;
-use crate::dynamo::peers::{ExtensionError, SILENT_AFTER, Silence};
+use crate::dynamo::peers::{SILENT_AFTER, Silence};
 use crate::platform::transport::messages::lists::{
     List, ListInRange, ListKeysReply, ListSavings, ListedKey, UnlistedPartition, WirePartitionEpochs,
 };
-use crate::platform::transport::messages::{ReplyBody, RequestBody};
 use crate::protocol::causality::decode_object;
 use crate::protocol::index::IndexId;
 use crate::protocol::quorum::list::KeyRangeReply;
@@ -142,26 +141,15 @@ impl ListCall {
         let ScanOptions { ref range, savings, index } = self.scan;
         let request = ListInRange { list, range: range.into(), read_layout, savings, index: index.map(|id| id.0) };
         let reply = if range.is_plain() && index.is_none() && savings == ListSavings::default() {
-            peers.call(store, RequestBody::List(request.list), read_layout, budget).await.map_err(ExtensionError::Call)
+            peers.call_in(store, request.list, read_layout, Vec::new(), budget).await
         } else {
-            peers.send(store, &request, budget).await
-        };
-        let body = match reply {
-            Ok(reply) => reply.into_body(),
-            Err(ExtensionError::Call(error)) => return Err(classify_call_error(&error)),
-            Err(ExtensionError::Refused(_)) => return Err(NoVote::Refused),
+            peers.call(store, &request, budget).await.map_err(|error| classify_call_error(&error))?.parse::<List>()
         };
 
-        match body {
-            Some(ReplyBody::Listed(listed)) => Ok(listed),
-            Some(ReplyBody::Refused(refused)) => {
-                if is_layout_mismatch(refused.why()) {
-                    self.coordinator.sync_layouts_with(store).await;
-                }
-                Err(classify_refusal(refused.why()))
-            }
-            _ => Err(NoVote::Failed),
+        if matches!(&reply, Err(error) if error.refusal().is_some_and(is_layout_mismatch)) {
+            self.coordinator.sync_layouts_with(store).await;
         }
+        reply.map_err(|error| classify_call_error(&error))
     }
 
     /// Lists the local replica, with the same layout checks as for a peer's request.

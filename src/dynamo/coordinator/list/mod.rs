@@ -33,7 +33,6 @@ pub(super) use self::assignment::RecentAssignments;
 use self::calls::{CallLimit, FAILOVER_TIME, ListCall, ListReply};
 pub(crate) use self::group::{GroupPage, GroupRead};
 pub(crate) use self::query::IndexRead;
-pub(in crate::dynamo) use self::serve::ScanOptions;
 use super::pending::Pending;
 use super::replies::{level_error, votes_needed};
 use super::retry::{Cause, Retries};

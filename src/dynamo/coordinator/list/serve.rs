@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{MAX_REPLY_BYTES, MAX_REPLY_KEYS, page_digest};
 use crate::dynamo::cluster::{LayoutSnapshot, WriteFences};
 use crate::dynamo::coordinator::state::Coordinator;
-use crate::dynamo::coordinator::validation::{check_generation, malformed_refusal, refusal_reply};
+use crate::dynamo::coordinator::validation::check_generation;
 use crate::dynamo::peers::Caller;
 use crate::dynamo::replica::{
     Listing, LocalIndexes, LocalListEntry, LocalListQuery, RangeQuery, ReplicaError, bucket_prefix,
@@ -15,51 +15,36 @@ use crate::dynamo::replica::{
 use crate::platform::transport::messages::lists::{
     List, ListInRange, ListKeysReply, ListSavings, ListedKey, UnlistedPartition, WirePartitionEpochs,
 };
-use crate::platform::transport::messages::{RefusalCode, RefusalReply, Reply, ReplyBody};
+use crate::platform::transport::messages::{CountedLayouts, RefusalCode, RefusalReply, Reply};
 use crate::protocol::index::IndexId;
 use crate::protocol::ring::validation::{LayoutRejection, LayoutRejectionReason, RequestLayouts};
 use crate::protocol::types::{Bucket, ListRange, PartitionId, Wall};
 
 /// The options of a listing that only `ListInRange` carries.
 #[derive(Clone, Default)]
-pub(in crate::dynamo) struct ScanOptions {
+pub(super) struct ScanOptions {
     pub(super) range: ListRange,
     pub(super) savings: ListSavings,
     pub(super) index: Option<IndexId>,
 }
 
 impl Coordinator {
-    /// Registers the handler for listings with bounds or in reverse.
-    pub(crate) fn serve_ranges(&self) {
-        self.inner.peers.register(self.clone(), serve_range);
+    pub(in crate::dynamo) async fn serve_list(self, caller: Caller, list: List) -> Result<ListKeysReply, RefusalReply> {
+        self.list_for(&caller, &list, &ScanOptions::default()).await
     }
 
-    pub(in crate::dynamo) async fn serve_list(
-        &self,
-        snapshot: &LayoutSnapshot,
-        named: RequestLayouts<'_>,
-        request: &List,
-        scan: &ScanOptions,
-        budget: Duration,
-    ) -> Reply {
+    pub(in crate::dynamo) async fn serve_range(self, caller: Caller, request: ListInRange) -> Reply {
+        let ListInRange { list, range, read_layout, savings, index } = request;
+        let caller = Caller { counted: CountedLayouts::One(read_layout), ..caller };
+        let scan = ScanOptions { range: range.into(), savings, index: index.map(IndexId) };
+        Reply::of::<List>(self.list_for(&caller, &list, &scan).await)
+    }
+
+    async fn list_for(&self, caller: &Caller, list: &List, scan: &ScanOptions) -> Result<ListKeysReply, RefusalReply> {
+        let snapshot = self.accept_caller(caller).await?;
         self.inner.metrics.lists.served.inc();
-        match scan_local_keys(self, snapshot, named, request, scan, budget).await {
-            Ok(listed) => Reply::new(ReplyBody::Listed(listed)),
-            Err(refused) => refusal_reply(refused),
-        }
+        scan_local_keys(self, &snapshot, caller.layouts(), list, scan, caller.budget).await
     }
-}
-
-async fn serve_range(coordinator: Coordinator, caller: Caller, request: ListInRange) -> Reply {
-    coordinator.inner.layout_manager.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
-    let snapshot = match coordinator.check_sender(&caller.hello) {
-        Ok(snapshot) => snapshot,
-        Err(refused) => return refusal_reply(refused),
-    };
-    let counted = [request.read_layout];
-    let named = RequestLayouts { sender: caller.hello.store, newest: caller.newest_layout, counted: &counted };
-    let scan = ScanOptions { range: request.range.into(), savings: request.savings, index: request.index.map(IndexId) };
-    coordinator.serve_list(&snapshot, named, &request.list, &scan, caller.budget).await
 }
 
 /// Validates a list request and scans the local store. The error is the refusal to send.
@@ -74,7 +59,7 @@ pub(super) async fn scan_local_keys(
     let ScanOptions { ref range, savings, index } = *scan;
 
     let outdated = |rejection| coordinator.layout_refusal(rejection);
-    let bucket = Bucket::or_hidden(&request.bucket).map_err(malformed_refusal)?;
+    let bucket = Bucket::or_hidden(&request.bucket).map_err(RefusalReply::malformed)?;
     let layout = snapshot.newest();
     let grid = layout.grid();
     let settings = layout.settings(&bucket);
@@ -86,7 +71,7 @@ pub(super) async fn scan_local_keys(
     let me = snapshot.agreed_layout(named).and_then(|layout| layout.member_by_store(snapshot.me));
     for &partition in &request.partitions {
         if partition >= grid.q() || partitions.last().is_some_and(|PartitionId(last)| *last >= partition) {
-            return Err(malformed_refusal(format!(
+            return Err(RefusalReply::malformed(format!(
                 "partitions must be below {} and in ascending order, got {partition}",
                 grid.q()
             )));
@@ -133,7 +118,7 @@ pub(super) async fn scan_local_keys(
         None => replica.list_range(&partitions, &wanted, deadline).await,
         Some(index) => Box::pin(LocalIndexes(replica).list(index, &partitions, &wanted, deadline)).await,
     };
-    let listing = listing.map_err(|error| RefusalReply::new(error.refusal(), error.to_string()))?;
+    let listing = listing?;
 
     // Check ownership again: data removed during the scan would be missing from the listing.
     let current = coordinator.inner.layout_manager.snapshot();

@@ -11,14 +11,12 @@ use crate::dynamo::coordinator::late_acks::MAX_LATE_ACK_WAIT;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::relay::RelayStep;
-use crate::dynamo::coordinator::replies::{
-    classify_call_error, classify_refusal, classify_replica_error, is_layout_mismatch,
-};
+use crate::dynamo::coordinator::replies::{classify_call_error, classify_replica_error, is_layout_mismatch};
 use crate::dynamo::coordinator::state::{Coordinator, Inner};
 use crate::dynamo::replica::{MergeCause, MergeRequest, Place, ReplicaError, VersionedWrite, name_of};
 use crate::platform::env::BoxFuture;
-use crate::platform::transport::CallError;
-use crate::platform::transport::messages::{RefusalCode, Reply, ReplyBody, RequestBody, Write, WriteAck};
+use crate::platform::transport::RpcError;
+use crate::platform::transport::messages::{RefusalCode, Write, WriteAck};
 use crate::protocol::causality::{Dot, decode_head, decode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::pacing::Backoff;
@@ -62,7 +60,7 @@ impl WriteTask {
 
         Box::pin(async move {
             match call.send(record, epoch).await {
-                Ok(Reply { tell: Some(ReplyBody::Written(ack)), .. }) => call.acked(ack, false),
+                Ok(ack) => call.acked(ack, false),
                 // Boxed, so that the usual write does not allocate and copy the state for failures.
                 reply => Box::pin(call.handle_reply(reply, dot)).await,
             }
@@ -146,17 +144,15 @@ impl WriteTask {
         let sealed = coordinator.inner.replica.gc().highest_known_sealed(located.place.partition);
         let send = move |coordinator: &Coordinator, located: &ObjectRoute, record, epoch| {
             let keep = located.hint_request(owner, record, epoch, sealed, flush);
-            coordinator.call_replica(located, to, RequestBody::Keep(keep), budget)
+            coordinator.call_replica(located, to, keep, budget)
         };
         let call = send(&coordinator, &located, record, epoch);
         pending.push(Box::pin(async move {
             let resend = |record, epoch| send(&coordinator, &located, record, epoch);
             match coordinator.resend_after_seal(&located.place, dot, call.await, resend).await {
-                Ok(Some(ReplyBody::Written(ack))) => {
-                    Event::FallbackAcked { from: to, layouts: ack.layouts, flushed: ack.flushed }
-                }
-                reply => {
-                    let (why, because_of_layouts) = coordinator.classify_failure(to, reply).await;
+                Ok(ack) => Event::FallbackAcked { from: to, layouts: ack.layouts, flushed: ack.flushed },
+                Err(error) => {
+                    let (why, because_of_layouts) = coordinator.classify_failure(to, &error).await;
                     not_kept(why, because_of_layouts)
                 }
             }
@@ -202,13 +198,8 @@ impl OwnerCall {
         Write { target: self.located.target(), record, epoch, flush: self.flush, repair: false }
     }
 
-    fn send(&self, record: Bytes, epoch: Epoch) -> impl Future<Output = Result<Reply, CallError>> + use<> {
-        self.coordinator.call_replica(
-            &self.located,
-            self.to,
-            RequestBody::Write(self.message(record, epoch)),
-            self.budget,
-        )
+    fn send(&self, record: Bytes, epoch: Epoch) -> impl Future<Output = Result<WriteAck, RpcError>> + use<> {
+        self.coordinator.call_replica(&self.located, self.to, self.message(record, epoch), self.budget)
     }
 
     fn acked(&self, ack: WriteAck, resent_unseen: bool) -> Event {
@@ -217,53 +208,49 @@ impl OwnerCall {
     }
 
     /// Converts the owner's reply to the write with `dot`, after any resends or layout fetch that it calls for.
-    async fn handle_reply(&self, reply: Result<Reply, CallError>, dot: Dot) -> Event {
+    async fn handle_reply(&self, reply: Result<WriteAck, RpcError>, dot: Dot) -> Event {
         let mut resent_unseen = false;
         let resend = |record, epoch| {
             resent_unseen = self.coordinator.carries_unseen(&record, dot);
             self.send(record, epoch)
         };
-        let reply = self.coordinator.resend_after_seal(&self.located.place, dot, reply, resend).await;
-        if let Ok(Some(ReplyBody::Written(ack))) = reply {
-            return self.acked(ack, resent_unseen);
-        }
+        let error = match self.coordinator.resend_after_seal(&self.located.place, dot, reply, resend).await {
+            Ok(ack) => return self.acked(ack, resent_unseen),
+            Err(error) => error,
+        };
 
         let from = self.to;
-        let (why, because_of_layouts) = self.coordinator.classify_failure(from, reply).await;
+        let (why, because_of_layouts) = self.coordinator.classify_failure(from, &error).await;
         if because_of_layouts { Event::LayoutMismatch { from } } else { Event::Failed { from, why } }
     }
 }
 
 impl Coordinator {
     /// Resends the current record while a replica rejects the sent one as older than its GC seal. Returns the last reply.
-    async fn resend_after_seal<F: Future<Output = Result<Reply, CallError>>>(
+    async fn resend_after_seal<F: Future<Output = Result<WriteAck, RpcError>>>(
         &self,
         place: &Place,
         dot: Dot,
-        mut reply: Result<Reply, CallError>,
+        mut reply: Result<WriteAck, RpcError>,
         mut resend: impl FnMut(Bytes, Epoch) -> F,
-    ) -> Result<Option<ReplyBody>, CallError> {
+    ) -> Result<WriteAck, RpcError> {
         for _ in 0..MAX_GC_RESENDS {
-            if !is_rejected_by_gc_seal(&reply) {
+            if !matches!(&reply, Err(error) if error.refusal() == Some(RefusalCode::Sealed)) {
                 break;
             }
             let Some((record, epoch)) = self.reread_for_resend(place, dot).await else { break };
             reply = resend(record, epoch).await;
         }
-        reply.map(Reply::into_body)
+        reply
     }
 
     /// Returns why a reply is no ack, and whether the layouts differed. In that case, it has exchanged them.
-    async fn classify_failure(&self, from: StoreId, reply: Result<Option<ReplyBody>, CallError>) -> (NoVote, bool) {
-        match reply {
-            Ok(Some(ReplyBody::Refused(refused))) if is_layout_mismatch(refused.why()) => {
-                self.sync_layouts_with(from).await;
-                (NoVote::Refused, true)
-            }
-            Ok(Some(ReplyBody::Refused(refused))) => (classify_refusal(refused.why()), false),
-            Ok(_) => (NoVote::Failed, false),
-            Err(error) => (classify_call_error(&error), false),
+    async fn classify_failure(&self, from: StoreId, error: &RpcError) -> (NoVote, bool) {
+        let because_of_layouts = error.refusal().is_some_and(is_layout_mismatch);
+        if because_of_layouts {
+            self.sync_layouts_with(from).await;
         }
+        (classify_call_error(error), because_of_layouts)
     }
 
     /// Rereads the local record and its GC epoch, to resend a write that was rejected because of a GC seal. Returns
@@ -306,10 +293,4 @@ impl Coordinator {
             debug!(fault = %error, "could not store a hint for a replica; anti-entropy will repair it");
         }
     }
-}
-
-/// Returns whether the replica rejected the record because it predates a sealed GC epoch.
-fn is_rejected_by_gc_seal<E>(reply: &Result<Reply, E>) -> bool {
-    let sealed = |body: &ReplyBody| matches!(body, ReplyBody::Refused(refused) if refused.why() == RefusalCode::Sealed);
-    reply.as_ref().is_ok_and(|reply| reply.body().is_some_and(sealed))
 }

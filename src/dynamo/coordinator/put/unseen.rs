@@ -27,7 +27,8 @@ use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::replica::{UnconfirmedVersions, VersionedWrite};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::{Bug, bugs};
-use crate::platform::transport::messages::{Read, ReplyBody, RequestBody};
+use crate::platform::transport::RpcError;
+use crate::platform::transport::messages::Read;
 use crate::protocol::causality::mergeable::Command;
 use crate::protocol::causality::{Dot, ExpiryChange, Object, Sibling, Supersedes, VersionVector, decode_object};
 use crate::protocol::gc::Epoch;
@@ -326,12 +327,12 @@ impl Unseen {
             return record.and_then(|record| decode_object(record).ok()).ok_or_else(failed);
         }
 
-        let read = RequestBody::Read(Read::for_recovery(located.target(), None));
+        let read = Read::for_recovery(located.target(), None);
         let budget = self.coordinator.time_left(self.write.deadline());
-        let call = inner.peers.traced(located.trace).call(owner, read, located.version(), budget);
-        let copy = match self.witnesses(located).ask(owner, async { call.await.ok()?.into_body() }).await {
-            Some(ReplyBody::Copy(copy)) => copy,
-            Some(ReplyBody::Refused(refused)) if is_layout_mismatch(refused.why()) => {
+        let call = inner.peers.traced(located.trace).call_in(owner, read, located.version(), Vec::new(), budget);
+        let copy = match self.witnesses(located).ask(owner, async { Some(call.await) }).await {
+            Some(Ok(copy)) => copy,
+            Some(Err(RpcError::Refused(refused))) if is_layout_mismatch(refused.why()) => {
                 self.coordinator.sync_layouts_with(owner).await;
                 return Err(failed());
             }

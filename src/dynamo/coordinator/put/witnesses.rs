@@ -14,8 +14,8 @@ use crate::dynamo::coordinator::predecessors;
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::peers::Silence;
 use crate::dynamo::replica::VersionedWrite;
+use crate::platform::transport::messages::Write;
 use crate::platform::transport::messages::predecessors::QueryPredecessors;
-use crate::platform::transport::messages::{ReplyBody, RequestBody, Write};
 use crate::protocol::causality::{TimestampLease, VersionVector, decode_vector};
 use crate::protocol::gc::Epoch;
 use crate::protocol::types::StoreId;
@@ -68,9 +68,7 @@ impl Witnesses<'_> {
         let (record, Epoch(epoch)) = coordinator.reread_for_resend(&located.place, first.dot).await?;
         let copy = Write { target: located.target(), record, epoch, flush: write.durable > 0, repair: true };
 
-        let call =
-            coordinator.call_replica(located, owner, RequestBody::Write(copy), coordinator.time_left(write.deadline()));
-        matches!(call.await.ok()?.into_body(), Some(ReplyBody::Written(_))).then_some(())
+        coordinator.call_replica(located, owner, copy, coordinator.time_left(write.deadline())).await.ok().map(drop)
     }
 
     /// Returns a context that covers the siblings which `owner` had before the write, and no successor of the write.
@@ -83,7 +81,7 @@ impl Witnesses<'_> {
             predecessors::answer(coordinator, &query)
         } else {
             let budget = coordinator.time_left(write.deadline());
-            coordinator.inner.peers.traced(located.trace).send(owner, &query, budget).await.ok()?
+            coordinator.inner.peers.traced(located.trace).call(owner, &query, budget).await.ok()?
         };
 
         match reply.context {

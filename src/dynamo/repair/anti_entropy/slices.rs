@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Comparison, RPC_TIMEOUT, invalid_reply};
-use crate::dynamo::peers::ExtensionError;
 use crate::dynamo::repair::error::RepairError;
 use crate::platform::transport::messages::merkle::Descend;
-use crate::platform::transport::messages::merkle_slices::{DescendSlice, DescendSliceReply, SliceOutcome};
+use crate::platform::transport::messages::merkle_slices::{DescendSlice, SliceOutcome};
 use crate::protocol::merkle::{CompareParams, Difference, DifferingLeaves, Slice, SliceBudget, SliceRange, Walk};
 use crate::protocol::types::PartitionId;
 
@@ -86,12 +85,10 @@ impl Comparison<'_> {
         let inner = &self.worker.inner;
         let deadline = inner.env.deadline_in(OVERLOAD_TIMEOUT);
         loop {
-            match inner.peers.send(self.peer, request, RPC_TIMEOUT).await {
-                Ok(DescendSliceReply { outcome: Some(outcome) }) => return Ok(outcome),
-                Ok(_) if deadline.pause(OVERLOAD_BACKOFF).await => {}
-                Ok(_) => return Err(RepairError::Refused("the peer is overloaded or stopping".into())),
-                Err(ExtensionError::Refused(detail)) => return Err(RepairError::Refused(detail)),
-                Err(ExtensionError::Call(error)) => return Err(error.into()),
+            match inner.peers.call(self.peer, request, RPC_TIMEOUT).await?.outcome {
+                Some(outcome) => return Ok(outcome),
+                None if deadline.pause(OVERLOAD_BACKOFF).await => {}
+                None => return Err(RepairError::Refused("the peer is overloaded or stopping".into())),
             }
         }
     }

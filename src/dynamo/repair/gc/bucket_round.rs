@@ -24,8 +24,8 @@ use super::{GcError, MAX_ATTEMPTS, MAX_ROUND_BYTES, RPC_TIMEOUT, Reaper, chunks,
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
 use crate::dynamo::replica::{BucketFn, Replica, ReplicaError};
 use crate::platform::env::join::join_all;
-use crate::platform::transport::messages::extension::Extension;
 use crate::platform::transport::messages::gc::{GcReply, GcRequest, GcRequestStep};
+use crate::platform::transport::messages::rpc::NamedRpc;
 use crate::protocol::gc::{Epoch, GcCandidate, GcMarkError, GcRound, MAX_KEYS_PER_ROUND};
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::{Layout, Member};
@@ -43,7 +43,7 @@ struct QueryBystander {
     layout: u64,
 }
 
-impl Extension for QueryBystander {
+impl NamedRpc for QueryBystander {
     const NAME: &'static str = "gc.bystander";
     type Reply = GcReply;
 }
@@ -57,7 +57,7 @@ struct BucketStep {
     request: GcRequest,
 }
 
-impl Extension for BucketStep {
+impl NamedRpc for BucketStep {
     const NAME: &'static str = "gc.bucket_step";
     type Reply = GcReply;
 }
@@ -186,7 +186,7 @@ impl Reaper {
             }
             let query = QueryBystander { bucket: bucket.to_string(), layout: layout.version() };
             up.is_up(member.store)
-                && self.inner.peers.send(member.store, &query, RPC_TIMEOUT).await.is_ok_and(|reply| reply.done)
+                && self.inner.peers.call(member.store, &query, RPC_TIMEOUT).await.is_ok_and(|reply| reply.done)
         };
 
         let mut pairs = Vec::new();
@@ -316,7 +316,7 @@ impl BucketRounds<'_> {
         let reply = if store == self.snapshot.me {
             reply_of(take_step(&inner.replica, &inner.layout_manager, step.clone()).await)
         } else {
-            inner.peers.send(store, step, RPC_TIMEOUT).await.map_err(|error| held_up(store, error.to_string()))?
+            inner.peers.call(store, step, RPC_TIMEOUT).await.map_err(|error| held_up(store, error.to_string()))?
         };
         if reply.done || !reply.differs.is_empty() { Ok(reply) } else { Err(held_up(store, reply.detail)) }
     }

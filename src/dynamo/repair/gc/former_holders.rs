@@ -127,7 +127,7 @@ impl HolderLists {
         let owners = partition_owners(snapshot.newest(), partition);
         let others = owners.into_iter().filter(|owner| *owner != snapshot.me && up.is_up(*owner));
         let query = QueryFormerHolders { partition: partition.0 };
-        let calls: Vec<_> = others.map(|owner| self.peers.send(owner, &query, RPC_TIMEOUT)).collect();
+        let calls: Vec<_> = others.map(|owner| self.peers.call(owner, &query, RPC_TIMEOUT)).collect();
         for theirs in join_all(calls).await.into_iter().flatten().map(FormerHolders::from) {
             if theirs.live_from == snapshot.chain.live_from()
                 && let Some(list) = theirs.lists.get(&partition)

@@ -22,8 +22,8 @@ use tokio::sync::oneshot;
 
 use crate::dynamo::peers::Peers;
 use crate::platform::env::BoxFuture;
-use crate::platform::transport::CallError;
-use crate::platform::transport::messages::{MAX_WRITES_PER_REQUEST, ReplyBody, RequestBody, Write, Writes};
+use crate::platform::transport::messages::{MAX_WRITES_PER_REQUEST, Write, WriteAck, WriteOutcome, Writes};
+use crate::platform::transport::{CallError, RpcError};
 use crate::protocol::types::StoreId;
 use crate::protocol::types::sync::Mutex;
 
@@ -38,7 +38,7 @@ pub(super) struct Destination {
 }
 
 /// The target's reply to one write.
-type WriteReply = Result<Option<ReplyBody>, CallError>;
+type WriteReply = Result<WriteAck, RpcError>;
 
 struct QueuedWrite {
     write: Write,
@@ -62,7 +62,7 @@ impl Bundles {
     pub(super) async fn send(&self, destination: Destination, write: Write) -> WriteReply {
         let (answer, answered) = oneshot::channel();
         self.waiting.lock().entry(destination).or_default().push(QueuedWrite { write, answer });
-        answered.await.unwrap_or_else(|_| Err(CallError::not_sent("the hint batch was cancelled")))
+        answered.await.unwrap_or_else(|_| Err(CallError::not_sent("the hint batch was cancelled").into()))
     }
 
     /// Returns the next item of `work`. Whenever `work` is pending, sends the queued writes as new `calls`.
@@ -99,33 +99,25 @@ impl Bundles {
         let newest = if layouts.is_empty() { 0 } else { layouts.remove(0) };
         let (mut writes, answers): (Vec<Write>, Vec<_>) =
             frame.into_iter().map(|QueuedWrite { write, answer }| (write, answer)).unzip();
-        let body = if writes.len() == 1 {
-            RequestBody::Write(writes.remove(0))
-        } else {
-            RequestBody::Writes(Writes { writes })
-        };
+        let (peers, timeout, unbatched) = (self.peers.clone(), self.timeout, Arc::clone(&self.unbatched));
 
-        let call = self.peers.call_in(to, body, newest, layouts, self.timeout);
-        let unbatched = Arc::clone(&self.unbatched);
         Box::pin(async move {
-            let response = call.await.map(|reply| reply.into_body());
-
-            let together = answers.len() > 1;
-            if together && matches!(response, Err(CallError::TimedOut)) {
-                unbatched.store(true, Ordering::Relaxed);
-            }
-
-            let each: Vec<WriteReply> = match response {
-                Ok(Some(ReplyBody::WrittenEach(response))) => {
-                    response.each.into_iter().map(|one| Ok(one.into_reply_body())).collect()
+            let each = if writes.len() == 1 {
+                vec![peers.call_in(to, writes.remove(0), newest, layouts, timeout).await]
+            } else {
+                let batch = peers.call_in(to, Writes { writes }, newest, layouts, timeout).await;
+                if matches!(batch, Err(RpcError::Unknown(CallError::TimedOut))) {
+                    unbatched.store(true, Ordering::Relaxed);
                 }
-                // An error or refusal applies to every write in the frame.
-                response @ (Err(_) | Ok(Some(ReplyBody::Refused(_)))) => vec![response; answers.len()],
-                response if !together => vec![response],
-                _ => Vec::new(),
+                match batch {
+                    Ok(batch) => batch.each.into_iter().map(WriteOutcome::into_result).collect(),
+                    // An error or refusal applies to every write in the frame.
+                    Err(error) => vec![Err(error); answers.len()],
+                }
             };
 
-            for (answer, response) in answers.into_iter().zip(each.into_iter().chain(std::iter::repeat(Ok(None)))) {
+            // A write without an outcome fails when its sender is dropped.
+            for (answer, response) in answers.into_iter().zip(each) {
                 // The caller may have stopped waiting.
                 let _ = answer.send(response);
             }

@@ -13,7 +13,7 @@ use crate::dynamo::cluster::{LayoutSnapshot, NodeContext};
 use crate::dynamo::peers::Caller;
 use crate::dynamo::replica::{Place, name_of};
 use crate::platform::env::join::join_all;
-use crate::platform::transport::messages::extension::Extension;
+use crate::platform::transport::messages::rpc::NamedRpc;
 use crate::protocol::causality::horizon_of_record;
 use crate::protocol::ring::live::RegionReplicaSet;
 use crate::protocol::types::{Bucket, StoreId, Wall};
@@ -39,7 +39,7 @@ struct Findings {
     extended: Vec<Bytes>,
 }
 
-impl Extension for TouchCheck {
+impl NamedRpc for TouchCheck {
     const NAME: &'static str = "expiry.touch_check";
     type Reply = Findings;
 }
@@ -70,7 +70,7 @@ pub(super) async fn confirm_expired(node: &NodeContext, keys: Vec<Bytes>, Wall(e
             checks.entry(owner).or_insert_with(|| TouchCheck { keys: Vec::new(), expired_by }).keys.push(key.clone());
         }
     }
-    let calls: Vec<_> = checks.iter().map(|(owner, check)| node.peers.send(*owner, check, TIMEOUT)).collect();
+    let calls: Vec<_> = checks.iter().map(|(owner, check)| node.peers.call(*owner, check, TIMEOUT)).collect();
     let replies = join_all(calls).await;
 
     let mut confirmations = BTreeSet::new();

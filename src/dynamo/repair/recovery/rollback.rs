@@ -10,8 +10,8 @@ use tracing::error;
 use super::{PeerCopy, RPC_TIMEOUT, RecoveryWorker};
 use crate::dynamo::repair::error::RepairError;
 use crate::platform::env::join::join_all;
+use crate::platform::transport::RpcError;
 use crate::platform::transport::messages::gc::{GcReply, GcRequest};
-use crate::platform::transport::messages::{ReplyBody, RequestBody};
 use crate::protocol::gc::{Epoch, GcStateTransfer};
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::ring::movers::stored_placements;
@@ -35,7 +35,6 @@ impl RecoveryWorker {
 
         let up = self.peers.up();
         let all: BTreeSet<StoreId> = groups.iter().flatten().copied().filter(|store| up.is_up(*store)).collect();
-        let version = snapshot.newest().version();
         let mut answered = BTreeSet::new();
         let mut sealed = Epoch::FIRST;
         let mut epoch = Epoch(u64::MAX);
@@ -45,10 +44,10 @@ impl RecoveryWorker {
             // All replicas marked any drained epoch, so their minimum is an upper bound on it.
             answered = BTreeSet::new();
             epoch = Epoch(u64::MAX);
-            let body = RequestBody::Collect(GcRequest::status_query(partition.0, sealed));
-            let response = all.iter().map(|store| self.peers.call(*store, body.clone(), version, RPC_TIMEOUT));
+            let query = GcRequest::status_query(partition.0, sealed);
+            let response = all.iter().map(|store| self.peers.call(*store, &query, RPC_TIMEOUT));
             for (store, response) in all.iter().zip(join_all(response).await) {
-                if let Ok(Some(ReplyBody::Collected(response))) = response.map(|reply| reply.into_body()) {
+                if let Ok(response) = response {
                     sealed = sealed.max(Epoch(response.sealed));
                     if !response.syncing && !response.behind {
                         epoch = epoch.min(Epoch(response.epoch));
@@ -74,20 +73,19 @@ impl RecoveryWorker {
         sealed: Epoch,
     ) -> Result<Vec<(StoreId, GcReply)>, RepairError> {
         let version = self.newest()?.version();
-        let body = RequestBody::Collect(GcRequest::status_query(partition.0, sealed));
+        let query = GcRequest::status_query(partition.0, sealed);
         let response =
-            join_all(owners.iter().map(|store| self.peers.call(*store, body.clone(), version, RPC_TIMEOUT))).await;
+            join_all(owners.iter().map(|store| self.peers.call_for_answer(*store, &query, RPC_TIMEOUT))).await;
 
         let mut statuses = Vec::new();
-        for (&store, reply) in owners.iter().zip(response) {
-            let is_outdated = reply.as_ref().is_ok_and(|reply| reply.head < version);
-            match self.accept_reply(store, reply)? {
-                ReplyBody::Collected(_) if is_outdated => {
-                    return Err(self.peer_error(store, RepairError::SourceLacksLayout(version)));
-                }
-                ReplyBody::Collected(status) => statuses.push((store, status)),
-                _ => return Err(self.peer_error(store, RepairError::UnexpectedReply)),
+        for (&store, answer) in owners.iter().zip(response) {
+            let failed = |error: RpcError| self.peer_error(store, error.into());
+            let answer = answer.map_err(|error| failed(error.into()))?;
+            let status = answer.reply.map_err(failed)?;
+            if answer.newest_layout < version {
+                return Err(self.peer_error(store, RepairError::SourceLacksLayout(version)));
             }
+            statuses.push((store, status));
         }
         Ok(statuses)
     }

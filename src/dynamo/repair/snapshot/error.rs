@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::dynamo::replica::ReplicaError;
 use crate::platform::storage::StorageError;
-use crate::platform::transport::CallError;
+use crate::platform::transport::RpcError;
 use crate::protocol::ring::NoMajority;
 use crate::protocol::types::Bucket;
 
@@ -57,14 +57,10 @@ fn slow_clause(members: &[String]) -> String {
 /// A request to a member that got no snapshot reply.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RequestError {
-    #[error(transparent)]
-    Call(#[from] CallError),
-    #[error("{0}")]
-    Refused(String),
+    #[error("{}", .0.detail())]
+    Call(#[from] RpcError),
     #[error("its disk did not respond in time")]
     OwnDisk,
-    #[error("unexpected reply; the node may run an older Quorate version")]
-    UnexpectedReply,
 }
 
 /// A snapshot step that failed on this node.

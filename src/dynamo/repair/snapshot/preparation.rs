@@ -44,7 +44,7 @@ impl Preparation {
             let check = if member.store == self.replica.identity().store() {
                 Ok(self.check_disk().await)
             } else {
-                self.peers.send(member.store, &PrepareSnapshot {}, DISK_TIMEOUT + NETWORK_TIME).await
+                self.peers.call(member.store, &PrepareSnapshot {}, DISK_TIMEOUT + NETWORK_TIME).await
             };
             check.is_ok_and(|check| check.is_hung).then(|| member.name.clone())
         });
@@ -72,7 +72,7 @@ impl Preparation {
             if *store == self.replica.identity().store() {
                 self.hold_here(request).await;
             } else if self.peers.up().is_up(*store) {
-                let _may_miss = self.peers.send(*store, request, FINISH_TIMEOUT + NETWORK_TIME).await;
+                let _may_miss = self.peers.call(*store, request, FINISH_TIMEOUT + NETWORK_TIME).await;
             }
         });
         join_all(requests.collect::<Vec<_>>()).await;

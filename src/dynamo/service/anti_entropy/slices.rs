@@ -24,7 +24,7 @@ const KEEP_FOR: Duration = Duration::from_secs(15);
 
 impl DataService {
     /// Registers the handler for comparisons of slices.
-    pub(crate) fn serve_merkle_slices(&self) {
+    pub(in crate::dynamo::service) fn serve_merkle_slices(&self) {
         let server =
             SliceServer { env: self.node().env.clone(), replica: self.node().replica.clone(), kept: Arc::default() };
         self.node().peers.register(server, |server, caller: Caller, request: DescendSlice| async move {

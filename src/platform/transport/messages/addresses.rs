@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::{Enumeration, Message};
 
 use super::LastRunReply;
-use super::extension::Extension;
+use super::rpc::NamedRpc;
 
 /// A store and the peer address of its node.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -22,7 +22,7 @@ pub(crate) struct ReachJoiner {
     pub(crate) joiner: StoreAddress,
 }
 
-impl Extension for ReachJoiner {
+impl NamedRpc for ReachJoiner {
     const NAME: &'static str = "cluster.reach_joiner";
     type Reply = Reachability;
 }
@@ -31,7 +31,7 @@ impl Extension for ReachJoiner {
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct QueryReachability {}
 
-impl Extension for QueryReachability {
+impl NamedRpc for QueryReachability {
     const NAME: &'static str = "cluster.query_reachability";
     const MEMBERS_ONLY: bool = false;
     type Reply = Reachability;
@@ -56,7 +56,7 @@ pub(crate) struct AnnounceMove {
     pub(crate) commit: bool,
 }
 
-impl Extension for AnnounceMove {
+impl NamedRpc for AnnounceMove {
     const NAME: &'static str = "peers.announce_move";
     type Reply = MoveReply;
 }

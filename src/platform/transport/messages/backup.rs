@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::extension::Extension;
+use super::rpc::NamedRpc;
 
 /// Reads a piece of a file, or without `file` the manifest and the list of files.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -42,7 +42,7 @@ pub(crate) struct WireFile {
     pub(crate) checksum: String,
 }
 
-impl Extension for SnapshotReadRequest {
+impl NamedRpc for SnapshotReadRequest {
     const NAME: &'static str = "snapshot.read";
     type Reply = SnapshotReadReply;
 }
@@ -54,7 +54,7 @@ pub(crate) struct BackupCompleted {
     pub(crate) began: i64,
 }
 
-impl Extension for BackupCompleted {
+impl NamedRpc for BackupCompleted {
     const NAME: &'static str = "backup.completed";
     type Reply = ();
 }
@@ -93,7 +93,7 @@ pub(crate) struct ArchiveRecords {
     pub(crate) records: Vec<ArchiveRecord>,
 }
 
-impl Extension for ArchiveRecords {
+impl NamedRpc for ArchiveRecords {
     const NAME: &'static str = "backup.archives";
     type Reply = ();
 }
@@ -108,7 +108,7 @@ pub(crate) struct DiskCheck {
     pub(crate) is_hung: bool,
 }
 
-impl Extension for PrepareSnapshot {
+impl NamedRpc for PrepareSnapshot {
     const NAME: &'static str = "snapshot.prepare";
     type Reply = DiskCheck;
 }
@@ -120,7 +120,7 @@ pub(crate) struct HoldTransactions {
     pub(crate) holds: bool,
 }
 
-impl Extension for HoldTransactions {
+impl NamedRpc for HoldTransactions {
     const NAME: &'static str = "snapshot.hold";
     type Reply = ();
 }

@@ -1,6 +1,6 @@
 //! The request for the names of the buckets in which a node stores values.
 
-use super::extension::Extension;
+use super::rpc::NamedRpc;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct BucketNamesRequest {}
@@ -14,7 +14,7 @@ pub(crate) struct BucketNamesReply {
     pub(crate) complete: bool,
 }
 
-impl Extension for BucketNamesRequest {
+impl NamedRpc for BucketNamesRequest {
     const NAME: &'static str = "buckets.names";
     type Reply = BucketNamesReply;
 }

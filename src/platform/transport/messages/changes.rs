@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::extension::Extension;
+use super::rpc::NamedRpc;
 use crate::protocol::ring::FeedId;
 
 /// A position in one store's log. The default is the start of the log.
@@ -108,7 +108,7 @@ pub(crate) struct LogPage {
     pub(crate) has_all_commits: bool,
 }
 
-impl Extension for ReadLog {
+impl NamedRpc for ReadLog {
     const NAME: &'static str = "changes.read";
     type Reply = LogPage;
 }
@@ -144,7 +144,7 @@ pub(crate) struct LogGrowth {
     pub(crate) end: LogPosition,
 }
 
-impl Extension for AwaitLog {
+impl NamedRpc for AwaitLog {
     const NAME: &'static str = "changes.await";
     type Reply = LogHead;
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::extension::Extension;
+use super::rpc::NamedRpc;
 
 /// Asks an instance for its identity, its history and the members that it misses.
 #[derive(Clone, PartialEq, Message)]
@@ -99,7 +99,7 @@ pub(crate) struct MissingMember {
     pub(crate) is_gone: bool,
 }
 
-impl Extension for QueryFleet {
+impl NamedRpc for QueryFleet {
     const NAME: &'static str = "fleet.report";
     const MEMBERS_ONLY: bool = false;
     type Reply = FleetReply;
@@ -112,7 +112,7 @@ pub(crate) struct ConfirmCopy {
     pub(crate) until_layout: Option<u64>,
 }
 
-impl Extension for ConfirmCopy {
+impl NamedRpc for ConfirmCopy {
     const NAME: &'static str = "fleet.copied";
     type Reply = ();
 }

@@ -3,8 +3,6 @@
 //! In protocol 2, a span ID follows the layout versions in
 //! [`Request::also`]. Only this module reads that list. Other code uses a [`RequestHeader`].
 
-use std::borrow::Cow;
-
 use super::{Request, RequestBody};
 use crate::protocol::types::TraceId;
 
@@ -38,15 +36,30 @@ impl RequestHeader {
         request.set_trace(self.trace);
         request
     }
+}
 
-    /// Returns every layout version in which the request counts, newest first.
+/// Every layout version in which a request counts, newest first. Outside a layout change, it needs no allocation.
+#[derive(Clone, Debug)]
+pub(crate) enum CountedLayouts {
+    One(u64),
+    Several(Vec<u64>),
+}
+
+impl CountedLayouts {
     #[inline]
-    pub(crate) fn counted_layouts(&self) -> Cow<'_, [u64]> {
-        let newest = std::slice::from_ref(&self.counted);
-        if self.older_layouts.is_empty() {
-            Cow::Borrowed(newest)
-        } else {
-            Cow::Owned([newest, &self.older_layouts].concat())
+    pub(crate) fn new(newest: u64, mut older: Vec<u64>) -> Self {
+        if older.is_empty() {
+            return Self::One(newest);
+        }
+        older.insert(0, newest);
+        Self::Several(older)
+    }
+
+    #[inline]
+    pub(crate) fn as_slice(&self) -> &[u64] {
+        match self {
+            Self::One(version) => std::slice::from_ref(version),
+            Self::Several(versions) => versions,
         }
     }
 }
@@ -124,7 +137,7 @@ mod tests {
             let (received, _) = request.into_parts();
             assert_eq!(received, sent);
             assert_eq!(span_of(&received), span_of(&sent));
-            assert_eq!(*received.counted_layouts(), [5, 4]);
+            assert_eq!(CountedLayouts::new(received.counted, received.older_layouts).as_slice(), [5, 4]);
         }
     }
 }

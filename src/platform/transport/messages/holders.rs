@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::extension::Extension;
+use super::rpc::NamedRpc;
 use crate::protocol::ring::holders::FormerHolders;
 use crate::protocol::types::{PartitionId, StoreId};
 
@@ -14,7 +14,7 @@ pub(crate) struct QueryFormerHolders {
     pub(crate) partition: u32,
 }
 
-impl Extension for QueryFormerHolders {
+impl NamedRpc for QueryFormerHolders {
     const NAME: &'static str = "gc.former_holders";
     type Reply = WireFormerHolders;
 }

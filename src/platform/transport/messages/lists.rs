@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::extension::Extension;
+use super::rpc::NamedRpc;
 use crate::protocol::types::ListRange;
 
 /// Request for a page of a bucket's keys from one replica.
@@ -157,7 +157,7 @@ pub(crate) struct ListInRange {
     pub(crate) index: Option<u64>,
 }
 
-impl Extension for ListInRange {
+impl NamedRpc for ListInRange {
     const NAME: &'static str = "list.range";
     type Reply = super::Reply;
 }

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::extension::Extension;
 use super::merkle::{Descend, Descended};
+use super::rpc::NamedRpc;
 use crate::protocol::merkle::{LeafSet, NODES_MAX, SliceRange};
 use crate::protocol::types::PartitionId;
 
@@ -40,7 +40,7 @@ pub(crate) enum SliceOutcome {
     EndAt(Bytes),
 }
 
-impl Extension for DescendSlice {
+impl NamedRpc for DescendSlice {
     const NAME: &'static str = "merkle.slice";
     type Reply = DescendSliceReply;
 }

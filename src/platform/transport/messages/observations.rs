@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::extension::Extension;
+use super::rpc::NamedRpc;
 
 /// Asks a member which others it has trouble with.
 #[derive(Clone, PartialEq, Message)]
@@ -31,7 +31,7 @@ pub(crate) struct MemberObservation {
     pub(crate) is_stalled: bool,
 }
 
-impl Extension for QueryObservations {
+impl NamedRpc for QueryObservations {
     const NAME: &'static str = "cluster.observations";
     type Reply = ObservationsReply;
 }

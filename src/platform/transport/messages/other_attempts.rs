@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use super::extension::Extension;
+use super::rpc::NamedRpc;
 
 /// Asks an owner whether it has stored an attempt of a request.
 #[derive(Clone, PartialEq, Message)]
@@ -25,7 +25,7 @@ pub(crate) struct AttemptReply {
     pub(crate) uptime_ms: u64,
 }
 
-impl Extension for QueryAttempt {
+impl NamedRpc for QueryAttempt {
     const NAME: &'static str = "write.attempt";
     type Reply = AttemptReply;
 }
@@ -37,7 +37,7 @@ pub(crate) struct ReportOutcome {
     pub(crate) entry: u64,
 }
 
-impl Extension for ReportOutcome {
+impl NamedRpc for ReportOutcome {
     const NAME: &'static str = "write.outcome";
     type Reply = ();
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::extension::Extension;
+use super::rpc::NamedRpc;
 
 /// The request.
 #[derive(Clone, PartialEq, Message)]
@@ -29,7 +29,7 @@ pub(crate) struct PredecessorsReply {
     pub(crate) none_within_us: u64,
 }
 
-impl Extension for QueryPredecessors {
+impl NamedRpc for QueryPredecessors {
     const NAME: &'static str = "write.predecessors";
     type Reply = PredecessorsReply;
 }

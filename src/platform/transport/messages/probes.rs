@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use super::extension::Extension;
+use super::rpc::NamedRpc;
 
 /// Asks a joiner how much data it can store.
 #[derive(Clone, PartialEq, Message)]
@@ -16,7 +16,7 @@ pub(crate) struct FreeSpace {
     pub(crate) bytes: Option<u64>,
 }
 
-impl Extension for QueryFreeSpace {
+impl NamedRpc for QueryFreeSpace {
     const NAME: &'static str = "join.free_space";
     const MEMBERS_ONLY: bool = false;
     type Reply = FreeSpace;

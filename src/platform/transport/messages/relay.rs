@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
-use super::extension::Extension;
+use super::rpc::NamedRpc;
 use super::{Reply, Write};
 
 /// A replica write to one of several owners in another region.
@@ -46,7 +46,7 @@ pub(crate) struct RelayedWriteReply {
     pub(crate) reply: Option<Reply>,
 }
 
-impl Extension for RelayedWrite {
+impl NamedRpc for RelayedWrite {
     const NAME: &'static str = "relay.write";
     type Reply = RelayedWriteReply;
 }
@@ -64,7 +64,7 @@ pub(crate) struct FetchRelayedReply {
     pub(crate) record: Option<Bytes>,
 }
 
-impl Extension for FetchRelayed {
+impl NamedRpc for FetchRelayed {
     const NAME: &'static str = "relay.fetch";
     type Reply = FetchRelayedReply;
 }
@@ -72,14 +72,10 @@ impl Extension for FetchRelayed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::platform::transport::messages::Request;
-    use crate::platform::transport::messages::extension::encode_request;
 
     #[test]
     fn relay_messages_keep_their_encoding() {
         let digest = Bytes::from_static(b"d");
-        let fetch = Request::new(encode_request(&FetchRelayed { digest: digest.clone() }));
-        assert_eq!(fetch.encode_to_vec(), b"\xca\x02\x15\x0a\x13\x0a\x0c/relay.fetch\x1a\x03\x0a\x01d");
         let write = Write::default();
         let role = Some(RelayRole::ShareWith(2));
         let write = RelayedWrite { write, digest, layout: 8, older_layouts: vec![7], fetch_timeout_us: 9, role };

@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use super::extension::Extension;
+use super::rpc::NamedRpc;
 
 /// Describes the call that has revealed the older cluster. The receiver stops serving, and stores these bytes.
 #[derive(Clone, PartialEq, Message)]
@@ -19,7 +19,7 @@ pub(crate) struct OlderCluster {
     pub(crate) claimed_address: String,
 }
 
-impl Extension for OlderCluster {
+impl NamedRpc for OlderCluster {
     const NAME: &'static str = "cluster.replaced";
     type Reply = ();
 }

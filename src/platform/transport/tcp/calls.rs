@@ -19,9 +19,10 @@ use prost::Message;
 use tokio::sync::oneshot;
 
 use super::oversized::USUAL_BYTES;
+use super::protocol_2::{self, Tunnel};
 use crate::platform::transport::counters::{Counters, count};
 use crate::platform::transport::frame::{self, FrameKind};
-use crate::platform::transport::messages::Request;
+use crate::platform::transport::messages::{Reply, Request};
 use crate::platform::transport::{CallError, Hello};
 use crate::protocol::types::Mono;
 use crate::protocol::types::sync::Mutex;
@@ -82,6 +83,8 @@ pub(super) struct State {
 /// Handle through which callers use a connection.
 pub(super) struct ConnectionHandle {
     pub(super) peer: Arc<Hello>,
+    /// Whether messages pass through `protocol_2`.
+    pub(super) is_peer_older: bool,
     counters: Arc<Counters>,
     limits: Limits,
     state: Mutex<State>,
@@ -96,7 +99,7 @@ pub(super) enum EnqueueError {
 }
 
 impl ConnectionHandle {
-    pub(super) fn new(peer: Arc<Hello>, counters: Arc<Counters>, limits: Limits) -> Self {
+    pub(super) fn new(peer: Arc<Hello>, is_peer_older: bool, counters: Arc<Counters>, limits: Limits) -> Self {
         let state = State {
             closed: None,
             retired: false,
@@ -113,7 +116,7 @@ impl ConnectionHandle {
             next_deadline: Mono(u64::MAX),
             waker: None,
         };
-        Self { peer, counters, limits, state: Mutex::new(state) }
+        Self { peer, is_peer_older, counters, limits, state: Mutex::new(state) }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -128,10 +131,15 @@ impl ConnectionHandle {
 
     /// Queues a request.
     pub(super) fn send(self: &Arc<Self>, request: &Request, now: Mono, deadline: Mono) -> Result<Call, EnqueueError> {
+        let outlasts_silence = deadline.since(now) > LONG_TIMEOUT && request.is_forwarded_write();
+        let wrapped = if self.is_peer_older { protocol_2::wrap_request(request) } else { None };
+        let (request, tunnel) = wrapped.as_ref().map_or((request, None), |(wrapped, tunnel)| (wrapped, Some(*tunnel)));
+
         let length = request.encoded_len();
         if length > self.limits.message {
             return Err(EnqueueError::Refused(CallError::Busy(self.describe_excess("request", length))));
         }
+
         let (reply, receiver) = oneshot::channel();
         let mut state = self.lock();
         if state.retired || state.closed.is_some() {
@@ -142,6 +150,7 @@ impl ConnectionHandle {
             count(&self.counters.in_flight_bound_hits);
             return Err(EnqueueError::Refused(CallError::Busy("too many calls in flight to this node".into())));
         }
+
         let slot = state.free.pop().unwrap_or_else(|| {
             state.slots.push(None);
             state.slots.len() - 1
@@ -155,12 +164,12 @@ impl ConnectionHandle {
             state.push(FrameKind::Request, id, request);
             state.batch
         };
-        let outlasts_silence = deadline.since(now) > LONG_TIMEOUT && request.is_forwarded_write();
+
         state.slots[slot] = Some(PendingCall { id, batch, queued_at: now, deadline, outlasts_silence, reply });
         state.in_flight += 1;
         state.next_deadline = state.next_deadline.min(deadline);
         wake(state);
-        Ok(Call { calls: self.clone(), id, receiver, ended: false })
+        Ok(Call { calls: self.clone(), id, receiver, tunnel, ended: false })
     }
 
     /// Queues a reply, or a `NoReply` frame if it is too large. Returns the number of queued bytes.
@@ -419,16 +428,22 @@ pub(super) struct Call {
     calls: Arc<ConnectionHandle>,
     id: u64,
     receiver: oneshot::Receiver<Result<Bytes, CallError>>,
+    tunnel: Option<Tunnel>,
     ended: bool,
 }
 
 impl Future for Call {
-    type Output = Result<Bytes, CallError>;
+    type Output = Result<Reply, CallError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         Pin::new(&mut self.receiver).poll(cx).map(|result| {
             self.ended = true;
-            result.unwrap_or_else(|_| Err(CallError::Lost("the connection ended".into())))
+            let body = result.unwrap_or_else(|_| Err(CallError::Lost("the connection ended".into())))?;
+            let reply = Reply::decode(body).map_err(|error| CallError::Lost(format!("unreadable reply: {error}")))?;
+            match self.tunnel {
+                Some(tunnel) => tunnel.unwrap_reply(reply),
+                None => Ok(reply),
+            }
         })
     }
 }

@@ -34,6 +34,7 @@ use tokio_util::io::poll_read_buf;
 use super::calls::{ConnectionHandle, OutputBatch};
 use super::net::Stream;
 use super::oversized::ExcessTimer;
+use super::protocol_2;
 use crate::platform::env::{BoxFuture, Env};
 use crate::platform::transport::counters::{Counters, add, count};
 use crate::platform::transport::frame::{self, Assembler, Frame, FrameError, FrameKind};
@@ -308,7 +309,9 @@ impl Connection {
             }
             (Some(FrameKind::Request), Some(handler)) => match Request::decode(body) {
                 Ok(request) => {
-                    let mut reply = handler.handle(self.calls.peer.clone(), request);
+                    let handle = |request: Request| handler.handle(self.calls.peer.clone(), request);
+                    let mut reply =
+                        if self.calls.is_peer_older { protocol_2::serve(request, handle) } else { handle(request) };
                     // Poll once inline, so that requests served from memory avoid the cost of `FuturesUnordered`.
                     match reply.as_mut().poll(cx) {
                         Poll::Ready(reply) => return self.calls.queue_reply(id, &reply) >= HIGH_WATER,

@@ -22,6 +22,8 @@ use crate::platform::transport::{CallError, Hello, Rejection, RejectionCause};
 pub(super) struct AuthenticatedStream {
     pub(super) peer: Arc<Hello>,
     protocol: u16,
+    /// Whether the peer speaks only protocol 2, and this node a later one.
+    pub(super) is_peer_older: bool,
     /// The size of the largest message that the peer accepts.
     pub(super) max_message: Option<usize>,
     /// The proof that the dialler still waits for.
@@ -86,8 +88,7 @@ async fn admit(
         return Err(refuse(&mut opened.stream, text).await);
     }
 
-    if opened.protocol == PREVIOUS_PROTOCOL
-        && identity.hello.protocol.1 > PREVIOUS_PROTOCOL
+    if opened.is_peer_older
         && let Err(error) = Box::pin(release_gate::check(inner, identity, &opened.peer)).await
     {
         // A node takes a refusal as a verdict on its identity, so a check that has no result only closes the connection.
@@ -134,6 +135,7 @@ pub(super) async fn authenticate(
                 return Ok(AuthenticatedStream {
                     peer,
                     protocol,
+                    is_peer_older: protocol == PREVIOUS_PROTOCOL && identity.hello.protocol.1 > PREVIOUS_PROTOCOL,
                     max_message,
                     welcome,
                     cipher,

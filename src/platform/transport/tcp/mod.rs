@@ -25,6 +25,7 @@ mod handshaking;
 mod links;
 mod net;
 mod oversized;
+mod protocol_2;
 mod release_gate;
 mod resolver;
 #[cfg(tls)]
@@ -37,7 +38,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use prost::Message;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -47,7 +47,7 @@ use self::links::Peer;
 pub use self::net::{Listener, Net, Stream, TokioNet};
 use super::counters::{Counters, GaugeGuard, Stats, count};
 use super::handshake::Secrets;
-use super::messages::{Reply, Request};
+use super::messages::Request;
 use super::{CallError, CallResponse, Handler, Hello, RejectionCause, Transport};
 use crate::platform::env::{BoxFuture, Env};
 use crate::protocol::pacing::LogLimiter;
@@ -284,9 +284,7 @@ impl Transport for TcpTransport {
                     Err(EnqueueError::Refused(error)) => return Err(error),
                 };
                 drop(request);
-                let body = call.await?;
-                let reply =
-                    Reply::decode(body).map_err(|error| CallError::Lost(format!("unreadable reply: {error}")))?;
+                let reply = call.await?;
                 return Ok(CallResponse { from: calls.peer.clone(), reply });
             }
             Err(CallError::not_sent("every connection ended before the request was queued"))
@@ -399,7 +397,7 @@ impl Inner {
     /// Creates the handle and the task state for an authenticated stream.
     fn connection(&self, opened: handshaking::AuthenticatedStream) -> (Arc<ConnectionHandle>, Connection) {
         let limits = self.limits(opened.max_message);
-        let calls = Arc::new(ConnectionHandle::new(opened.peer, self.counters.clone(), limits));
+        let calls = Arc::new(ConnectionHandle::new(opened.peer, opened.is_peer_older, self.counters.clone(), limits));
         let env = self.env.clone();
         let counters = self.counters.clone();
         (calls.clone(), Connection::new(env, calls, counters, self.tuning(), opened.stream, opened.input))

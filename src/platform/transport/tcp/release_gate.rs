@@ -23,12 +23,10 @@ use tracing::warn;
 
 use super::handshaking::{authenticate, receive, send};
 use super::links::{self, Peer};
-use super::{Identity, Inner};
+use super::{Identity, Inner, protocol_2};
 use crate::platform::transport::frame::FrameKind;
 use crate::platform::transport::handshake::too_old_message;
-use crate::platform::transport::messages::extension::{decode_reply, encode_request};
-use crate::platform::transport::messages::protocol_2::QueryRelease;
-use crate::platform::transport::messages::{RefusalCode, Reply, ReplyBody, Request};
+use crate::platform::transport::messages::{RefusalCode, Reply, ReplyBody};
 use crate::platform::transport::{CallError, Hello, RejectionCause};
 use crate::protocol::ring::Release;
 use crate::protocol::types::{NodeId, StoreId};
@@ -78,16 +76,15 @@ async fn query(inner: &Arc<Inner>, identity: &Identity, pool: &Peer, boot: u64) 
         return Err(CallError::not_sent("another process listens there"));
     }
 
-    let request = Request::new(encode_request(&QueryRelease {}));
-    send(&mut opened.stream, FrameKind::Request, &request.encode_to_vec()).await?;
+    send(&mut opened.stream, FrameKind::Request, &protocol_2::release_query().encode_to_vec()).await?;
     let frame = receive(inner, address, &mut opened.stream, &mut opened.input).await?;
-    match Reply::decode(frame.body).ok().and_then(Reply::into_body) {
+    match Reply::decode(frame.body).ok().and_then(|reply| reply.tell) {
         // Release 0.5.0 does not know the query.
         Some(ReplyBody::Refused(refusal)) if refusal.why() == RefusalCode::Unknown => {
             Ok(Verdict { boot, is_supported: false })
         }
         Some(ReplyBody::Refused(refusal)) => Err(CallError::not_sent(refusal.detail)),
-        body => match body.and_then(decode_reply::<QueryRelease>).as_deref().and_then(Release::parse) {
+        body => match body.and_then(protocol_2::parse_release) {
             Some(release) => Ok(Verdict { boot, is_supported: release >= Release::PREVIOUS }),
             None => Err(CallError::Lost("its reply is unreadable".into())),
         },
