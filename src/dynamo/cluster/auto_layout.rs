@@ -20,7 +20,7 @@ use super::{JoinState, Joiners, LayoutManager, LayoutSnapshot, ProposalOutcome, 
 use crate::dynamo::peers::Peers;
 use crate::platform::env::{Bug, Env};
 use crate::platform::transport::Hello;
-use crate::platform::transport::messages::addresses::{QueryReachability, Reachability};
+use crate::platform::transport::messages::membership::{QueryReachability, Reachability};
 use crate::protocol::ring::auto::agreement::Observations;
 use crate::protocol::ring::auto::rescue::{self, Rescue};
 use crate::protocol::ring::auto::{

@@ -25,9 +25,8 @@ use super::{
 use crate::dynamo::peers::{Caller, Peers};
 use crate::platform::env::Env;
 use crate::platform::transport::Hello;
-use crate::platform::transport::messages::addresses::{QueryReachability, Reachability};
 use crate::platform::transport::messages::layouts::{AbortProposalsRequest, Layouts, LayoutsReply, WirePaxosRequest};
-use crate::platform::transport::messages::probes::QueryFreeSpace;
+use crate::platform::transport::messages::membership::{QueryFreeSpace, QueryReachability, Reachability};
 use crate::platform::transport::messages::{Probe, ProbeReply, RefusalCode, RefusalReply};
 use crate::protocol::ring::bootstrap::{
     Bootstrap, BootstrapParams, BootstrapStep, FoundingRule, ProbeAnswer, ProbeResult, StartOptions,

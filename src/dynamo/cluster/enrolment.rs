@@ -51,7 +51,7 @@ impl Enrolment {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::platform::transport::messages::replacement::OlderCluster;
+    use crate::platform::transport::messages::membership::OlderCluster;
 
     #[test]
     fn stored_records_keep_their_bytes() {

@@ -8,7 +8,7 @@ use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::{Replica, range_of};
 use crate::platform::storage::Keyspace;
 use crate::platform::transport::Hello;
-use crate::platform::transport::messages::probes::{FreeSpace, QueryFreeSpace};
+use crate::platform::transport::messages::membership::{FreeSpace, QueryFreeSpace};
 use crate::protocol::ring::Layout;
 use crate::protocol::ring::live::replicas_of;
 use crate::protocol::types::PartitionId;

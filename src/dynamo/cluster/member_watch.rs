@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{LayoutManager, LayoutSnapshot};
 use crate::platform::env::join::join_all;
-use crate::platform::transport::messages::observations::{MemberObservation, ObservationsReply, QueryObservations};
+use crate::platform::transport::messages::membership::{MemberObservation, ObservationsReply, QueryObservations};
 use crate::protocol::ring::Layout;
 use crate::protocol::ring::auto::agreement::{Observations, Reports};
 use crate::protocol::ring::change::has_same_owners;

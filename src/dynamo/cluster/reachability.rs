@@ -8,7 +8,7 @@ use super::LayoutManager;
 use crate::dynamo::peers::{Caller, Peers};
 use crate::platform::env::join::join_all;
 use crate::platform::transport::Hello;
-use crate::platform::transport::messages::addresses::{ReachJoiner, Reachability, StoreAddress};
+use crate::platform::transport::messages::membership::{ReachJoiner, Reachability, StoreAddress};
 use crate::protocol::ring::Layout;
 use crate::protocol::types::StoreId;
 

@@ -20,7 +20,7 @@ use crate::dynamo::replica::ReplicaError;
 use crate::platform::env::join::join_all;
 use crate::platform::storage::{Keyspace, meta_keys};
 use crate::platform::transport::ForeignNode;
-use crate::platform::transport::messages::replacement::OlderCluster;
+use crate::platform::transport::messages::membership::OlderCluster;
 use crate::protocol::ring::Chain;
 use crate::protocol::ring::replacement::Founder;
 use crate::protocol::ring::restored::is_restored;

@@ -21,8 +21,8 @@ use crate::dynamo::replica::{LoggedRequest, RequestLog, Sighting};
 use crate::kv::{Error, ErrorCode, Outcome};
 use crate::platform::env::Env;
 use crate::platform::transport::RpcError;
-use crate::platform::transport::messages::other_attempts::{AttemptReply, QueryAttempt, ReportOutcome};
 use crate::platform::transport::messages::rpc::NamedRpc;
+use crate::platform::transport::messages::writes::{AttemptReply, QueryAttempt, ReportOutcome};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Mono, StoreId};
 

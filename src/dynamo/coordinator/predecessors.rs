@@ -2,7 +2,7 @@
 
 use super::state::Coordinator;
 use crate::dynamo::replica::{ConflictLog, Predecessors};
-use crate::platform::transport::messages::predecessors::{PredecessorsReply, QueryPredecessors};
+use crate::platform::transport::messages::writes::{PredecessorsReply, QueryPredecessors};
 use crate::protocol::causality::{Dot, encode_vector};
 use crate::protocol::types::{ActorId, Stamp};
 

@@ -1,15 +1,15 @@
-//! Evidence from handshakes: whether a cluster exists, whether this one has replaced another, and whether this node can
-//! authenticate.
+//! Evidence from handshakes: whether a cluster exists, whether this one has replaced another, and whether its members reject
+//! this node.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::rejection::REJECTION_LIFETIME;
-use crate::platform::transport::messages::replacement::OlderCluster;
-use crate::platform::transport::{CallError, ForeignNode, Hello};
+use crate::platform::transport::messages::membership::OlderCluster;
+use crate::platform::transport::{CallError, ForeignNode, Hello, Rejection, RejectionCause};
 use crate::protocol::ring::replacement::Claim;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, Wall};
@@ -78,5 +78,67 @@ impl Handshakes {
     pub(crate) fn authentication_failure(&self, now: Mono) -> Option<CallError> {
         let (error, time) = self.authentication_failure.lock().clone()?;
         if now.since(time) < REJECTION_LIFETIME { Some(error) } else { None }
+    }
+}
+
+/// Time for which a rejection counts without being repeated. It covers the reconnect backoff.
+const REJECTION_LIFETIME: Duration = Duration::from_secs(5);
+
+/// The rejections that a starting node has received. They keep it from serving.
+///
+/// A disagreement about the secret, TLS, the settings or the release may be the member's fault, so it counts only while
+/// a member repeats it. So does the report of another process with this store, which at first may be this node's previous
+/// one. Evidence of a copied data directory stays true when the member stops, so it lasts until a member accepts the node.
+pub(crate) struct Rejections {
+    started: Mono,
+    current: Option<Standing>,
+}
+
+struct Standing {
+    rejection: Rejection,
+    /// `None` for evidence of a copy.
+    expires: Option<Mono>,
+}
+
+impl Standing {
+    fn unrepeated(&self) -> Rejection {
+        let outlook = match self.expires {
+            Some(_) => "this node starts without them in a moment",
+            None => "this node waits until one accepts it, or until it is restarted",
+        };
+        let text = format!("{}. Since then no member answers, and {outlook}", self.rejection);
+        Rejection { cause: self.rejection.cause, text }
+    }
+}
+
+impl Rejections {
+    pub(crate) const fn new(started: Mono) -> Self {
+        Self { started, current: None }
+    }
+
+    /// Returns the rejection that must keep the node waiting if no member answers.
+    pub(crate) fn without_answers(&self, now: Mono) -> Option<Rejection> {
+        let standing = self.current.as_ref()?;
+        if standing.expires.is_some_and(|expires| now >= expires) {
+            return None;
+        }
+
+        Some(standing.unrepeated())
+    }
+
+    /// Records the rejection with which an identity check has failed.
+    pub(crate) fn record(&mut self, rejection: &Rejection, now: Mono) {
+        if self.current.as_ref().is_some_and(|current| current.unrepeated() == *rejection) {
+            return;
+        }
+
+        // By now, the members no longer take the previous process for alive.
+        let has_twin =
+            rejection.cause == RejectionCause::AlreadyRunning && now.since(self.started) >= REJECTION_LIFETIME;
+        if has_twin || rejection.cause == RejectionCause::CopiedStore {
+            self.current = Some(Standing { rejection: rejection.clone(), expires: None });
+        } else if self.current.as_ref().is_none_or(|current| current.expires.is_some()) {
+            self.current = Some(Standing { rejection: rejection.clone(), expires: Some(now + REJECTION_LIFETIME) });
+        }
     }
 }

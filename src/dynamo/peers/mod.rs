@@ -14,7 +14,6 @@ mod addresses;
 mod calls;
 mod clocks;
 mod contact;
-mod cuts;
 mod degradation;
 mod distances;
 mod guests;
@@ -24,7 +23,6 @@ mod identity_check;
 mod layout_lag;
 mod observed_stores;
 mod recognition;
-mod rejection;
 mod relocation;
 mod serve;
 mod silence;
@@ -55,8 +53,8 @@ use crate::protocol::types::{Mono, ObjectId, StoreId, TraceId};
 
 pub(crate) use clocks::SETTLING_TIME;
 pub(crate) use degradation::Rank;
+pub(crate) use handshakes::Rejections;
 pub(crate) use observed_stores::{ObservedStores, StoreObservation};
-pub(crate) use rejection::Rejections;
 pub(crate) use relocation::{CopyDetected, MoveAnnouncer};
 pub(crate) use serve::Caller;
 pub(crate) use silence::{SILENT_AFTER, Silence};
@@ -111,7 +109,7 @@ struct Inner {
     latencies: Mutex<BTreeMap<StoreId, LatencyWindow>>,
     /// The time at which each member last answered a request.
     last_replies: Mutex<BTreeMap<StoreId, Mono>>,
-    cuts: cuts::Cuts,
+    cuts: contact::Cuts,
     distances: distances::DistanceTracker,
     clocks: Mutex<clocks::Clocks>,
     contact: contact::MajorityContact,
@@ -170,7 +168,7 @@ impl Peers {
             degradation: degradation::Degradation::new(),
             latencies: Mutex::default(),
             last_replies: Mutex::default(),
-            cuts: cuts::Cuts::default(),
+            cuts: contact::Cuts::default(),
             distances: distances::DistanceTracker::default(),
             clocks: Mutex::new(clocks::Clocks::new(max_clock_drift)),
             contact: contact::MajorityContact::default(),

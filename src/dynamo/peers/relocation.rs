@@ -23,7 +23,7 @@ use super::{Caller, PeerStatus, Peers, member_of, members_of};
 use crate::dynamo::replica::ReplicaError;
 use crate::platform::env::join::join_all;
 use crate::platform::storage::{Keyspace, meta_keys};
-use crate::platform::transport::messages::addresses::{AnnounceMove, MoveReply, MoveVerdict, StoreAddress};
+use crate::platform::transport::messages::membership::{AnnounceMove, MoveReply, MoveVerdict, StoreAddress};
 use crate::platform::transport::messages::rpc::NamedRpc;
 use crate::platform::transport::messages::{LastRunRequest, RefusalCode, Reply, Request, RequestBody};
 use crate::platform::transport::{CallError, Hello};

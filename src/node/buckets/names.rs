@@ -11,7 +11,7 @@ use crate::dynamo::replica::Replica;
 use crate::node::state::NodeState;
 use crate::platform::env::Env;
 use crate::platform::env::join::join_all;
-use crate::platform::transport::messages::bucket_names::{BucketNamesReply, BucketNamesRequest};
+use crate::platform::transport::messages::buckets::{BucketNamesReply, BucketNamesRequest};
 use crate::protocol::quorum::{Level, OwnersIn, RegionOwners, requirement};
 use crate::protocol::ring::live::{RegionReplicaSet, replicas_of};
 use crate::protocol::ring::{Layout, Member};

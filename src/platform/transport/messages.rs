@@ -6,29 +6,22 @@
 //! which its quorum is counted (see `docs/internals/algorithm.md`). Every object is accompanied by the partition's GC
 //! epoch at the time it was read.
 
-pub(crate) mod addresses;
 pub(crate) mod backup;
-pub(crate) mod bucket_names;
 pub mod buckets;
 pub(crate) mod changes;
 pub(crate) mod fleet;
 pub mod gc;
 pub mod gossip;
 mod header;
-pub(crate) mod holders;
 pub mod layouts;
 pub mod lists;
+pub(crate) mod membership;
 pub mod merkle;
 pub(crate) mod merkle_slices;
-pub(crate) mod observations;
-pub(crate) mod other_attempts;
-pub(crate) mod predecessors;
-pub(crate) mod probes;
 pub(crate) mod relay;
-pub(crate) mod replacement;
 pub(crate) mod rpc;
 pub mod snapshot;
-mod unseen;
+pub(crate) mod writes;
 
 use bytes::Bytes;
 use prost::{Message, Oneof};

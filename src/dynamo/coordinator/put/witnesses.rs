@@ -15,7 +15,7 @@ use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::peers::Silence;
 use crate::dynamo::replica::VersionedWrite;
 use crate::platform::transport::messages::Write;
-use crate::platform::transport::messages::predecessors::QueryPredecessors;
+use crate::platform::transport::messages::writes::QueryPredecessors;
 use crate::protocol::causality::{TimestampLease, VersionVector, decode_vector};
 use crate::protocol::gc::Epoch;
 use crate::protocol::types::StoreId;

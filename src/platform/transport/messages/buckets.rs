@@ -1,10 +1,12 @@
-//! Messages that gossip bucket settings.
+//! Messages that gossip bucket settings, and list buckets.
 //!
-//! A request carries entries, which the receiver merges and flushes before replying, and the hash of the sender's
-//! table. If the receiver's hash differs, it replies with its whole table.
+//! A [`BucketTable`] request has entries, which the receiver merges and flushes before replying, and the hash of the
+//! sender's table. If the receiver's hash differs, it replies with its whole table.
 
 use bytes::Bytes;
 use prost::Message;
+
+use super::rpc::NamedRpc;
 
 /// Bucket settings exchanged between nodes, used as both request and reply.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -26,4 +28,22 @@ pub struct BucketEntry {
     /// Bucket settings in the `kv` encoding.
     #[prost(bytes = "bytes", tag = "2")]
     pub settings: Bytes,
+}
+
+/// Asks for the names of the buckets in which a node stores values.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct BucketNamesRequest {}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct BucketNamesReply {
+    #[prost(string, repeated, tag = "1")]
+    pub(crate) names: Vec<String>,
+    /// False if the node is unsynced or stopped early, at its deadline, the name limit or a storage error.
+    #[prost(bool, tag = "2")]
+    pub(crate) complete: bool,
+}
+
+impl NamedRpc for BucketNamesRequest {
+    const NAME: &'static str = "buckets.names";
+    type Reply = BucketNamesReply;
 }

@@ -3,9 +3,11 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::rpc::NamedRpc;
 use crate::protocol::causality::Dot;
 use crate::protocol::gc::{Epoch, GcCandidate, GcRound, GcRoundId, GcStage, GcStatus};
-use crate::protocol::types::{ActorId, Digest, Stamp};
+use crate::protocol::ring::holders::FormerHolders;
+use crate::protocol::types::{ActorId, Digest, PartitionId, Stamp, StoreId};
 
 /// Request to run one step of a GC round on a partition.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -227,6 +229,56 @@ impl GcReply {
         };
         let rounds = self.rounds.iter().map(|at| Some((at.round.id()?, stage(at.stage)?))).collect::<Option<_>>()?;
         Some(GcStatus { epoch: Epoch(self.epoch), sealed: Epoch(self.sealed), rounds })
+    }
+}
+
+/// Asks another owner for its list of a partition's former holders.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct QueryFormerHolders {
+    #[prost(uint32, tag = "1")]
+    pub(crate) partition: u32,
+}
+
+impl NamedRpc for QueryFormerHolders {
+    const NAME: &'static str = "gc.former_holders";
+    type Reply = WireFormerHolders;
+}
+
+/// The encoded form of [`FormerHolders`].
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct WireFormerHolders {
+    #[prost(uint64, tag = "1")]
+    live_from: u64,
+    #[prost(message, repeated, tag = "2")]
+    lists: Vec<WireList>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WireList {
+    #[prost(uint32, tag = "1")]
+    partition: u32,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    stores: Vec<Bytes>,
+}
+
+impl From<&FormerHolders> for WireFormerHolders {
+    fn from(former: &FormerHolders) -> Self {
+        let lists = former.lists.iter().map(|(partition, stores)| WireList {
+            partition: partition.0,
+            stores: stores.iter().map(|store| Bytes::copy_from_slice(store.as_bytes())).collect(),
+        });
+        Self { live_from: former.live_from, lists: lists.collect() }
+    }
+}
+
+impl From<WireFormerHolders> for FormerHolders {
+    /// Omits a malformed list, so that any member counts as a former holder of its partition.
+    fn from(wire: WireFormerHolders) -> Self {
+        let lists = wire.lists.iter().filter_map(|list| {
+            let stores = list.stores.iter().map(|store| StoreId::from_slice(store)).collect::<Option<_>>()?;
+            Some((PartitionId(list.partition), stores))
+        });
+        Self { live_from: wire.live_from, lists: lists.collect() }
     }
 }
 

@@ -1,4 +1,5 @@
-//! Messages that check a joiner's address and announce a member's new one.
+//! Messages that check a joiner, announce a member's new address, survey the members before an automatic layout change, and
+//! report that a cluster has replaced an older one.
 
 use bytes::Bytes;
 use prost::{Enumeration, Message};
@@ -86,4 +87,73 @@ pub(crate) struct MoveReply {
     /// The moves known to the receiver, through which members that both moved find each other.
     #[prost(message, repeated, tag = "3")]
     pub(crate) moved: Vec<StoreAddress>,
+}
+
+/// Asks a joiner how much data it can store.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct QueryFreeSpace {}
+
+/// Reply to [`QueryFreeSpace`].
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct FreeSpace {
+    /// Free bytes above the disk reserve, if the store can measure them.
+    #[prost(uint64, optional, tag = "1")]
+    pub(crate) bytes: Option<u64>,
+}
+
+impl NamedRpc for QueryFreeSpace {
+    const NAME: &'static str = "join.free_space";
+    const MEMBERS_ONLY: bool = false;
+    type Reply = FreeSpace;
+}
+
+/// Asks a member which others it has trouble with.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct QueryObservations {}
+
+/// Reply to [`QueryObservations`].
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ObservationsReply {
+    /// Whether the member reaches a majority of voters. Otherwise it abstains.
+    #[prost(bool, tag = "1")]
+    pub(crate) reaches_majority: bool,
+    /// The members that are unavailable or stalled, or were so recently.
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) unsteady: Vec<MemberObservation>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct MemberObservation {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) store: Bytes,
+    /// The time for which the member has been unavailable, if it is.
+    #[prost(uint64, optional, tag = "2")]
+    pub(crate) down_ms: Option<u64>,
+    #[prost(bool, tag = "3")]
+    pub(crate) is_stalled: bool,
+}
+
+impl NamedRpc for QueryObservations {
+    const NAME: &'static str = "cluster.observations";
+    type Reply = ObservationsReply;
+}
+
+/// Describes the call that has revealed the older cluster. The receiver stops serving, and stores these bytes.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct OlderCluster {
+    /// The older cluster's ID, as text.
+    #[prost(string, tag = "1")]
+    pub(crate) cluster: String,
+    #[prost(string, tag = "2")]
+    pub(crate) caller_name: String,
+    #[prost(string, tag = "3")]
+    pub(crate) caller_address: String,
+    /// The address at which both clusters list a member.
+    #[prost(string, tag = "4")]
+    pub(crate) claimed_address: String,
+}
+
+impl NamedRpc for OlderCluster {
+    const NAME: &'static str = "cluster.replaced";
+    type Reply = ();
 }
