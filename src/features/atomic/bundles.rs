@@ -170,6 +170,7 @@ impl<B: Bundle<Part: Clone>> Bundler<B> {
             }
             all
         };
+
         let timeout = waiting.iter().map(|waiting| waiting.timeout).min().unwrap_or_default();
         let (parts, senders): (Vec<_>, Vec<_>) =
             waiting.into_iter().map(|waiting| (waiting.request, waiting.reply)).unzip();
@@ -177,6 +178,7 @@ impl<B: Bundle<Part: Clone>> Bundler<B> {
             [lone] => self.peers.call(peer, lone, timeout).await.map(|reply| vec![reply.encode_to_vec().into()]),
             _ => self.peers.call(peer, &B::of(parts), timeout).await.map(|replies| replies.parts),
         };
+
         match result {
             Ok(replies) if replies.len() == senders.len() => {
                 senders.into_iter().zip(replies).for_each(|(sender, reply)| drop(sender.send(Ok(reply))));

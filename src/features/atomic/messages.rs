@@ -284,6 +284,7 @@ impl From<Operation> for WireOperation {
             },
             Action::Step(step) => (WireAction::Step((*step).into()), Expiry::Keep),
         };
+
         Self {
             action: Some(action),
             expiry: match expiry {
@@ -315,6 +316,7 @@ impl WireOperation {
             WireExpiry::AfterMs(ms) => Expiry::After(Duration::from_millis(ms)),
             WireExpiry::AtMs(ms) => Expiry::At(Wall(ms)),
         });
+
         Some(Operation {
             write_id: if let Some(WireAction::RedisWithId(write)) = &self.action { Some(write.id()) } else { None },
             action: match self.action? {

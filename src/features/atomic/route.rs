@@ -49,6 +49,7 @@ impl Proposer {
             if result.as_ref().map_or_else(|error| !is_withdrawn(error), |result| result.was_contended) {
                 self.inner.contended.insert(&located.place.stored, self.inner.env.clock.now());
             }
+
             let error = match result {
                 // This was the only attempt, so nothing is in doubt, and the listener can send a new write.
                 Ok(AtomicResult { applied, .. })
@@ -64,6 +65,7 @@ impl Proposer {
                 }
                 Err(error) => error,
             };
+
             if uncertain.is_some() && !is_repeatable(&plan) {
                 break error;
             }
@@ -71,6 +73,7 @@ impl Proposer {
                 break error;
             }
         };
+
         if plan.operation.is_read() {
             return Err(as_read_error(error));
         }
@@ -91,9 +94,11 @@ impl Proposer {
         let requirement = self.votes_needed(located, plan.level)?;
         let to_error = |error: crate::protocol::quorum::LevelError| Error::bad_parameter(error.to_string());
         requirement.check_durable(plan.durable as usize).map_err(to_error)?;
+
         let mut proposers = self.proposers(located);
         let silence = Silence(&self.inner.peers);
         silence.prefer_responsive(&mut proposers, time_left(deadline, self.inner.env.clock.now())).await;
+
         let mut last = None;
         for (index, &proposer) in proposers.iter().enumerate() {
             let now = self.inner.env.clock.now();
@@ -101,12 +106,14 @@ impl Proposer {
                 break;
             }
             self.check_not_stale(plan)?;
+
             // These can be tried elsewhere at any time, so a proposer gets half of the timeout, while it answers.
             let can_move = plan.operation.is_read()
                 || plan.operation.write_id.is_some()
                 || plan.operation.step().is_some_and(Step::is_repeatable);
             let has_next = can_move && index + 1 < proposers.len();
             let deadline = if has_next { now + time_left(deadline, now) / 2 } else { deadline };
+
             let result = if proposer == self.inner.me {
                 self.propose(located, AtomicPlan::clone(plan), proposer, min_ballot, deadline).await
             } else {
@@ -125,6 +132,7 @@ impl Proposer {
                     }
                 }
             };
+
             let Err(error) = result else { return result };
             let tries_next = if error.outcome == Outcome::NotApplied {
                 // A proposer that has just started may not see its peers as up yet.
@@ -172,10 +180,12 @@ impl Proposer {
                 owners.push(owner);
             }
         }
+
         if !owners.is_empty() && self.inner.env.buggify.at(rare_paths::RIVAL_PROPOSER) {
             let turns = self.inner.env.entropy.below(owners.len() as u64);
             owners.rotate_left(usize::try_from(turns).unwrap_or(0));
         }
+
         let can_coordinate = |owner| {
             if owner == me {
                 self.inner.replica.identity().write_block_reason().is_none()
@@ -214,6 +224,7 @@ impl Proposer {
             needs_proposal: self.coordinator().is_synced_owner(located),
             abandoned_at_ms: plan.operation.has_id().then(|| (self.inner.peers.clock().now().estimate() + budget).0),
         };
+
         let call = match phase_of(plan) {
             Some(phase) => self.inner.steps.send(proposer, phase, message, budget),
             None => self.inner.peers.traced(plan.trace).call(proposer, &message, budget),
@@ -228,12 +239,14 @@ impl Proposer {
                 return Err(self.coordinator().with_retry_after(Error::refused(ErrorCode::ReplicasFailed, detail)));
             }
         };
+
         if let Some(refusal) = &reply.refusal {
             return Err(self.coordinator().handle_forward_refusal(located, proposer, refusal).await);
         }
         if let Some(error) = &reply.error {
             return Err(error_of(error));
         }
+
         let applied = reply.applied.and_then(|applied| applied.parse());
         let applied = applied.ok_or_else(|| malformed_reply_error(Outcome::Unknown))?;
         let result = AtomicResult::new(applied, counts_from_wire(&reply.counted), explain_of(&reply.explain));
@@ -263,11 +276,13 @@ impl Proposer {
         let deadline = self.inner.env.clock.now() + caller.budget;
         self.inner.layout_manager.catch_up_with_sender(&caller.hello, caller.newest_layout).await;
         self.coordinator().check_sender(&caller.hello)?;
+
         // After a pause, the history may no longer hold the retry that another proposer has applied.
         if message.abandoned_at_ms.is_some_and(|at| Wall(at) < self.inner.peers.clock().now().estimate()) {
             let detail = "by this node's clock, the request arrived after its deadline";
             return Err(RefusalReply::new(RefusalCode::ClockDrift, detail));
         }
+
         let located = self.coordinator().locate_as_owner(message.target)?;
         let unknown = || RefusalReply::new(RefusalCode::Unknown, "this node does not know the operation; upgrade it");
         let plan = AtomicPlan {
@@ -278,10 +293,12 @@ impl Proposer {
             explain: message.explain,
             trace: caller.trace,
         };
+
         let _admitted = match self.coordinator().admit() {
             Ok(admitted) => admitted,
             Err(error) => return Ok(Err(error)),
         };
+
         let mut min_ballot = Stamp(message.min_ballot);
         if plan.operation.is_read() && !message.needs_proposal {
             match Box::pin(self.read_without_proposer(&located.id, &plan, deadline)).await {

@@ -109,6 +109,7 @@ impl VoteCollector {
         let clock = Arc::clone(&self.proposer.inner.env.clock);
         let has_local_commit = !self.pending.is_empty();
         let now = clock.now();
+
         let up = self.proposer.inner.peers.up();
         for owner in self.missing.clone() {
             if let Some(recorder) = &mut self.recorder {
@@ -121,6 +122,7 @@ impl VoteCollector {
                 self.tally.failed(owner);
             }
         }
+
         let mut timer = clock.sleep(time_left(deadline, now));
         // The next round builds on the local copy, so it has to be committed first.
         let mut awaits_local = has_local_commit;
@@ -137,6 +139,7 @@ impl VoteCollector {
                 break;
             }
         }
+
         if let Some(recorder) = &mut self.recorder {
             recorder.decided(clock.now(), |owner| self.tally.has_counted(owner));
         }
@@ -159,6 +162,7 @@ impl VoteCollector {
             is_locked: *is_locked,
             requests: requests.clone(),
         };
+
         if owner == proposer.inner.me {
             let newest = located.version();
             return self.pending.push(Box::pin(async move {
@@ -166,11 +170,13 @@ impl VoteCollector {
                 (owner, reply.map_err(|refusal| classify_refusal(refusal.why())))
             }));
         }
+
         let call = if *is_bundled && located.trace.is_none() {
             proposer.inner.votes.send(owner, Phase::Vote, request, budget)
         } else {
             proposer.inner.peers.traced(located.trace).call(owner, &request, budget)
         };
+
         let expected = self.tally.requirement().layouts_of(owner).len();
         self.pending.push(Box::pin(async move {
             let reply = match call.await {
@@ -194,6 +200,7 @@ impl VoteCollector {
             let result = reply.as_ref().map_or_else(|why| (*why).into(), |_| ReplicaResult::Acked);
             recorder.answered(self.proposer.inner.env.clock.now(), from, result, None);
         }
+
         match reply {
             Ok((VoteReply { outranked_by: Some(highest), .. }, _)) => return Err(VoteError::Outranked(Stamp(highest))),
             Ok((VoteReply { layouts, .. }, reported)) => {
@@ -203,6 +210,7 @@ impl VoteCollector {
             }
             Err(why) => self.failures.push((from, why)),
         }
+
         // The owner has failed in any layout in which it did not vote.
         self.tally.failed(from);
         let is_outdated = || self.proposer.coordinator().layouts_changed(&self.located.snapshot);
@@ -236,6 +244,7 @@ impl VoteCollector {
         if self.missing.is_empty() {
             return;
         }
+
         let inner = Arc::clone(&self.proposer.inner);
         self.proposer.clone().inner.env.tasks.spawn(async move {
             let wait = LateAckWait::begin(&inner.coordinator);
@@ -249,6 +258,7 @@ impl VoteCollector {
                 let Some((from, reply)) = reply else { break };
                 self.missing.retain(|owner| *owner != from || reply.is_err());
             }
+
             self.missing.retain(|owner| *owner != inner.me);
             if !self.missing.is_empty() {
                 let revision = digest_of_record(&self.candidate.record);

@@ -58,6 +58,7 @@ impl Cache {
             }
             return Err(error);
         }
+
         let target = Target::new(bucket, key);
         let deadline = self.env.clock.now() + timeout;
         let mut owners = self.ranked_owners(&target);
@@ -72,6 +73,7 @@ impl Cache {
                 return Ok((applied, bucket.counted(target.partition, 1)));
             }
         }
+
         let detail = "no owner of the key in this region is available; retry, or check `quorate status`";
         Err(Error::refused(ErrorCode::QuorumUnavailable, detail))
     }
@@ -162,6 +164,7 @@ impl Cache {
         if operation.step().is_some_and(Step::is_on_slot) {
             return Ok(self.transactions.apply_to_slot(id_of(target), operation, self.peers.clock().now().estimate()));
         }
+
         let _writing = self.stop.track_write();
         let reach = reach_of(operation);
         if may_write(operation) {
@@ -178,6 +181,7 @@ impl Cache {
             let max_wait = REVALIDATION_WAIT.min(deadline.since(self.env.clock.now()) / 8);
             Box::pin(self.revalidate(target, None, deadline, max_wait)).await;
         }
+
         if let Some(request) = operation.idempotency.and(request_hash(operation))
             && self.local_owners(target).any(|owner| owner != self.me && self.peers.may_have_missed_writes_of(owner))
         {
@@ -188,6 +192,7 @@ impl Cache {
                 self.table.record_stored(request);
             }
         }
+
         let stored = || self.table.peek(target).and_then(|entry| entry_of(&entry.record));
         let is_heavy = matches!(operation.action, Action::Redis(_)) && operation.is_heavy(stored().as_ref());
         let is_hot = operation.can_share_run(operation)
@@ -199,6 +204,7 @@ impl Cache {
         {
             return result;
         }
+
         let now = self.env.clock.now();
         if now >= deadline {
             return Err(Error::refused(ErrorCode::WriteTimeout, "timed out waiting for the key's other owners"));
@@ -265,11 +271,13 @@ impl Cache {
                 return Err(Error::new(ErrorCode::IdempotencyReused, Outcome::Applied, detail));
             }
         }
+
         let id = id_of(target);
         let version = unchanged(Ok(Bytes::new())).version;
         let before = self.transactions.lock_of(&id);
         let mut lock = before;
         let changed = apply(current.as_ref(), version, &mut lock, wall);
+
         if let Some(request) = operation.idempotency.and(request).map(logged_request) {
             // A late copy must not apply after its client has seen it fail (I-LATE).
             let log = &self.table.requests;
@@ -279,6 +287,7 @@ impl Cache {
                 Err(_) => report_rejection(&self.env, &self.peers, log, self.local_owners(target), request),
             }
         }
+
         if lock != before {
             self.transactions.set_lock(id, lock);
         }

@@ -242,17 +242,20 @@ impl Contacts {
         self.observe_clock(status.clock);
         let mut peers = self.lock();
         let Some(peer) = peers.get_mut(&from) else { return };
+
         if peer.contact_until.is_none() {
             self.record_unless(Gap::Member(from), bugs::CACHE_IGNORES_REGAINED_CONTACT);
         }
         self.extend_contact(peer);
         peer.has_stopped |= status.has_stopped;
         self.raise_fleet_watermark(status.fleet_watermark, from);
+
         // The previous process may have had invalidations and counts that it never sent.
         if peer.boot.replace(status.boot).is_some_and(|boot| boot != status.boot) {
             peer.missed_by_me = 0;
             self.record_unless(Gap::Member(from), bugs::CACHE_IGNORES_RESTART);
         }
+
         // Until now, the peer sent its invalidations to the owners in an older layout.
         if let Some(older) = peer.layout.filter(|layout| *layout < status.layout) {
             self.record_unless(Gap::Layout(older), bugs::CACHE_IGNORES_LAYOUT_CHANGE);
@@ -263,6 +266,7 @@ impl Contacts {
             let gap = peer.informed_in.replace(status.layout).map_or(Gap::Member(from), Gap::Layout);
             self.record_unless(gap, bugs::CACHE_IGNORES_LAYOUT_CHANGE);
         }
+
         for gap in peer.exchange_misses(status) {
             self.record_unless(gap, bugs::CACHE_IGNORES_MISSED_COUNT);
             peer.miss_reported_at = self.last_reading.load(SeqCst);

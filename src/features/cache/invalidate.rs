@@ -70,9 +70,11 @@ impl Required {
             };
             Group { region: region.to_owned(), needed, owners }
         };
+
         let is_global = matches!(level, Level::All | Level::EachQuorum);
         let regions = target.bucket.layout().regions().filter(|region| is_global || *region == home);
         let groups: Vec<_> = regions.map(group).collect();
+
         match groups.iter().find(|group| group.needed > group.owners.len()) {
             Some(Group { region, owners, needed }) => Err(Error::bad_parameter(format!(
                 "level {level} requires {needed} owners, but the key has {} in region {region}",
@@ -129,6 +131,7 @@ impl Cache {
             self.metrics.cache.lost_invalidations.inc();
             self.record_miss(target, change, *owner);
         }
+
         let missed_by: Vec<_> = unreachable.into_iter().map(store_to_wire).collect();
         let mut delivery =
             Delivery { confirmed: BTreeSet::new(), is_overtaken: false, change: change.clone(), pending: Vec::new() };
@@ -137,10 +140,12 @@ impl Cache {
                 delivery.record(owner, self.apply(target, change.clone(), ChangeFrom::ThisRegion));
                 continue;
             }
+
             let is_local = self.local_owners(target).any(|local| local == owner);
             let replacement = Some(if is_local { change.clone() } else { change.to_marker() });
             let message = Invalidate { key: target.to_wire(), replacement, missed_by: missed_by.clone() };
             let mut call = self.peers.call(owner, &message, timeout.max(CONTACT_TIME));
+
             let this = Arc::clone(self);
             let target = target.clone();
             let marker = change.to_marker();
@@ -181,6 +186,7 @@ impl Cache {
         if self.env.buggify.breaks(bugs::CACHE_WRITE_SKIPS_WAIT) {
             optional.clear();
         }
+
         let mut replies: FuturesUnordered<_> = delivery
             .pending
             .drain(..)
@@ -194,6 +200,7 @@ impl Cache {
                 optional.into_iter().for_each(|owner| self.record_miss(target, &delivery.change, owner));
                 return Ok(());
             }
+
             let until = if shortfall.is_some() { deadline } else { optional_deadline };
             let Ok(Some((owner, receipt))) = self.env.timeout(until.since(self.env.clock.now()), replies.next()).await
             else {

@@ -60,6 +60,7 @@ impl Cache {
             limit: range.limit as u64,
             range: Some(bounds.into()),
         };
+
         let members = bucket.layout().members().iter();
         let members = members.filter(|member| member.region == bucket.region);
         let replies = members.filter(|member| !self.contacts.is_unreachable(member.store)).map(|member| async move {
@@ -89,8 +90,10 @@ impl Cache {
             return ListCachedReply { has_range: true, ..ListCachedReply::default() };
         };
         let has_cancelled_handoff = self.handoff.cancel(&bucket);
+
         let range = request.range.clone().map(ListRange::from).unwrap_or_default();
         let limit = usize::try_from(request.limit).unwrap_or(usize::MAX).clamp(1, MAX_PAGE_KEYS);
+
         let now = self.env.clock.now();
         let mut first = BTreeMap::new();
         let mut has_more = false;
@@ -113,6 +116,7 @@ impl Cache {
                 has_more = true;
             }
         }
+
         let keys = first.into_iter().map(|(key, entry)| CachedKey {
             key,
             version: entry.record.version,

@@ -76,6 +76,7 @@ impl Cache {
                     continue;
                 }
             }
+
             let now = self.env.clock.now();
             // A caller that has waited may have left, and its lease would block the key. It must request one again.
             let load_id = if has_source {
@@ -85,6 +86,7 @@ impl Cache {
             } else {
                 lease
             };
+
             let (mut result, until) = match self.table.next_step(target, load_id, now)? {
                 Step::Serve(Found { outcome: LookupOutcome::Miss, .. }) if has_waited => {
                     return Ok(Found::new(LookupOutcome::Pending, None));
@@ -110,10 +112,12 @@ impl Cache {
                     (result, deadline)
                 }
             };
+
             let loaded = async { result.wait_for(Option::is_some).await.ok().and_then(|result| result.clone()) };
             let waiting = request::Step::start("wait for load", now);
             let loaded = self.env.timeout(until.since(now), loaded).await;
             waiting.end(self.env.clock.now());
+
             if let Ok(Some(result)) = loaded {
                 return result;
             }

@@ -65,8 +65,10 @@ impl Cache {
             };
             Some((node, is_local, reply))
         };
+
         let nodes: Vec<_> = nodes.into_iter().filter(|node| !self.contacts.is_unreachable(*node)).collect();
         let replies = join_all(nodes.into_iter().map(query)).await;
+
         let mut probed = Probed { is_incomplete: replies.iter().any(Option::is_none), ..Probed::default() };
         for (node, is_local, reply) in replies.into_iter().flatten() {
             probed.responders.push(node);
@@ -82,6 +84,7 @@ impl Cache {
                 probed.records.push((node, record));
             }
         }
+
         // A record without its value looks like a marker, so equal versions cannot be ranked further.
         probed.records.sort_by_key(|(_, record)| record.version);
         probed
@@ -119,6 +122,7 @@ impl Cache {
         if !self.table.needs_peers(target, self.env.clock.now()) {
             return;
         }
+
         let _permit = self.revalidations.acquire().await;
         if Handoff::applies_to(&target.bucket) {
             self.drop_unverifiable_entries();
@@ -127,6 +131,7 @@ impl Cache {
         if !self.table.needs_peers(target, self.env.clock.now()) {
             return;
         }
+
         if self.table.peek(target).is_none() && !self.env.buggify.breaks(bugs::CACHE_MISS_SKIPS_OWNERS) {
             let wait = max_wait.min(deadline.since(self.env.clock.now()) / 2);
             let owners: Vec<_> =
@@ -135,6 +140,7 @@ impl Cache {
             // It is still suspect, because its holder may have missed a write.
             probed.records.pop().and_then(|(_, record)| self.table.adopt(target, record));
         }
+
         let Some(entry) = self.table.peek(target) else { return };
         self.metrics.cache.revalidations.inc();
         let started = self.contacts.tick();
@@ -146,6 +152,7 @@ impl Cache {
         let Probed { mut records, written, watermarks, is_incomplete, .. } =
             self.probe(target, nodes, version, max_wait).await;
         let is_incomplete = is_incomplete || !skipped.is_empty();
+
         let newest = records.last().map_or(version, |(_, newest)| newest.version.max(version));
         let holders = records.iter().filter(|(_, record)| record.version == newest);
         let watermark = holders.map(|(holder, _)| watermarks.get(holder).copied().unwrap_or(0)).min().unwrap_or(0);
@@ -161,6 +168,7 @@ impl Cache {
         } else {
             Some(entry)
         };
+
         match checked {
             Some(entry) if is_incomplete && !self.env.buggify.breaks(bugs::CACHE_TRUSTS_INCOMPLETE_PROBE) => {
                 entry.mark_provisional(started, self.env.clock.now());

@@ -26,6 +26,7 @@ impl Cache {
             let members = self.contact_peers();
             self.contacts.set_members(&members);
             running.retain(|store, _| members.contains(store));
+
             for store in members {
                 running.entry(store).or_insert_with(|| {
                     if self.unconfirmed.inherited.contains_key(&store) {

@@ -144,6 +144,7 @@ impl Cache {
         let owners: Vec<_> = self.local_owners(target).filter(|owner| self.is_awaited(*owner)).collect();
         let Probed { mut records, has_request, had_value, .. } =
             self.probe_for_write(target, owners, u64::MAX, request.unwrap_or(NO_REQUEST), wait).await;
+
         let has_request = has_request && !self.env.buggify.breaks(bugs::CACHE_APPLIES_RETRY);
         let is_retry = request.is_some_and(|id| records.iter().any(|(_, known)| known.requests.contains(&id)))
             && !self.env.buggify.breaks(bugs::CACHE_APPLIES_RETRY);
@@ -165,9 +166,11 @@ impl Cache {
         {
             return Err(Error::retry_too_old());
         }
+
         if self.env.buggify.breaks(bugs::CACHE_WRITE_IGNORES_VERSIONS) {
             records.clear();
         }
+
         let version = started.max(records.last().map_or(0, |(_, newest)| newest.version.saturating_add(1)));
         let mut requests = vec![request.unwrap_or(NO_REQUEST)];
         for id in records.iter().rev().flat_map(|(_, known)| &known.requests) {

@@ -112,9 +112,11 @@ impl Broker {
             }
             (now, !std::mem::replace(&mut outbox.is_sending, true))
         });
+
         if was_idle {
             self.env.tasks.spawn(Arc::clone(self).empty_outbox(member));
         }
+
         async move {
             if self.env.buggify.injects(Bug::PublisherDoesNotWait) {
                 return 0;
@@ -125,6 +127,7 @@ impl Broker {
                     Err(_) => std::future::pending().await,
                 }
             });
+
             // The member may have caught up with earlier messages meanwhile, and got a longer lease.
             let time_left = |outbox: &mut Outbox, now| {
                 (outbox.lagging_since.map_or(at, |since| since.min(at)) + MAX_PUBLISH_WAIT).since(now)

@@ -61,13 +61,16 @@ impl Usage {
         let state = &mut *self.exchange.lock();
         let now = self.node.env.clock.now();
         let up = self.node.peers.up();
+
         // The other owners take over the share of a node that is down.
         state.heard.retain(|store, _| up.is_up(*store));
+
         let has_new_settings = self.read_settings(state, &layout);
         let has_new_bytes = (has_new_settings || now >= state.next_measurement) && self.measure_quotas(state, now);
         if state.find_full_buckets(self.node.peers.hello().store) || has_new_settings {
             self.meter.configure(&layout, &self.limits(state));
         }
+
         let mut status = Status::default();
         for (limited, name, demand) in self.meter.rebalance(|limited, name| state.others_demand(limited, name, now)) {
             match limited {
@@ -75,6 +78,7 @@ impl Usage {
                 Limited::Token => status.token_demand.insert(name, demand),
             };
         }
+
         if has_new_bytes || now >= state.next_repeat {
             status.bytes.clone_from(&state.own_bytes);
             state.next_repeat = now + REPEAT_SIZES;

@@ -78,6 +78,7 @@ impl Link {
     pub(super) async fn poll(&mut self, request: &PollKeys, reset: impl FnOnce()) -> ChangedKeys {
         let (state, reply) = self.send(request).await;
         let Watches { env, metrics, .. } = &*self.watches;
+
         // A lost member may have answered reads with older values than the other replicas will.
         let is_lost = state != self.state && state != LinkState::Following;
         // Mark a silent member before the reset, so that the waiters that it wakes start to poll. Set any other state
@@ -91,6 +92,7 @@ impl Link {
             metrics.watch.resets.inc();
             reset();
         }
+
         metrics.watch.notifications.inc_by(reply.keys.len() as u64);
         if state != self.state {
             self.publish_state(state);

@@ -137,6 +137,7 @@ impl AwaitedKeys {
         let mut poll_until = env.clock.now();
         // The number of awaited keys when the member last owned too many for a filter.
         let mut crowded_at = None;
+
         loop {
             // Finding the member's keys among so many would cost more than its poll.
             if crowded_at.is_some_and(|then| self.keys.lock().len() > then / 4 * 3) {
@@ -148,6 +149,7 @@ impl AwaitedKeys {
                 link.pause().await;
                 continue;
             }
+
             let wanted = self.wanted_from(link.member);
             if !wanted.is_empty() {
                 poll_until = env.clock.now() + IDLE_TIME;
@@ -156,13 +158,16 @@ impl AwaitedKeys {
                 interest.grows_beyond(&[]).await;
                 continue;
             }
+
             let request = filters.apply(link.request(), env.entropy.u64(), &wanted, MAX_FILTER_KEYS);
             let reply = self.poll_owner(&mut link, &request, interest.grows_beyond(&wanted)).await;
             self.wake(&reply.keys);
+
             let is_wanted = |key: &Bytes| wanted.binary_search(&hash_key(key)).is_ok();
             if !reply.keys.is_empty() && !reply.keys.iter().any(is_wanted) {
                 env.clock.sleep(UNFILTERED_DELAY).await;
             }
+
             crowded_at = (wanted.len() > MAX_FILTER_KEYS).then(|| self.keys.lock().len());
             filters.on_reply(wanted, &request, &reply);
             link.pause().await;
