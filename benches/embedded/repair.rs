@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use quorate::dynamo::repair::{Repaired, Scope};
-use quorate::kv::admin::{Precondition};
+use quorate::kv::admin::Precondition;
 use quorate::node::{Node, NodeConfig};
 use quorate::protocol::types::{Bucket, Key, ObjectId};
 use tokio::time::sleep;

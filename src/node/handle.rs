@@ -194,6 +194,14 @@ impl Node {
         shutdown::crash(self).await;
     }
 
+    /// Simulates an overload, in which the node admits no operation, or ends it.
+    #[doc(hidden)]
+    pub fn set_overloaded(&self, is_overloaded: bool) {
+        let state = &self.services().state;
+        let limit = if is_overloaded { 0 } else { state.current_config.load().node.max_operations };
+        state.coordinator.set_max_in_flight(limit);
+    }
+
     /// Returns whether the node is starting, waiting to join, serving or refusing to join.
     #[must_use]
     pub fn join_state(&self) -> JoinState {

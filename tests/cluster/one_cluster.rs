@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate::kv::admin::{Status};
+use quorate::kv::admin::Status;
 use quorate::options::{ReadOptions, WriteOptions};
 use quorate::{Bucket, ErrorCode, Key, Kv as _, Node, ObjectId};
 

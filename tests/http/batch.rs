@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate::client::{Client, ClientConfig};
 use quorate::kv::batch::{BatchResult, Operation, batch};
-use quorate::kv::mock::{MockKv, MockNode, MockRules, write_timeout};
+use quorate::kv::mock::{MockKv, MockRules, write_timeout};
 use quorate::kv::wire::{ENVELOPE_TYPE, to_base64};
 use quorate::kv::{
     Error, ErrorCode, FloorToken, Kv as _, Lifetime, Outcome, ReadOptions, SiblingView, Value, WriteAnswer,
@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::raw_http;
 use crate::raw_http::Response;
+use crate::support::embedded;
 
 const MAX_VALUE: usize = 1 << 20;
 
@@ -34,10 +35,11 @@ struct Server {
 
 async fn server() -> Server {
     let kv = Arc::new(MockKv::new(MockRules { max_value: MAX_VALUE, ..MockRules::default() }));
-    let (metrics, env) = (Arc::new(Metrics::new()), Env::real());
+    let node = embedded::single().await;
+    let (metrics, env) = (node.metrics(), Env::real());
     let requests =
         RequestLimits { max_value: MAX_VALUE, body_time: Duration::from_millis(200), ..RequestLimits::default() };
-    let api = Arc::new(Api::new(kv.clone(), Arc::new(MockNode::default()), metrics.clone(), env.clone(), requests));
+    let api = Arc::new(Api::new(&node, env.clone(), requests).with_kv(kv.clone()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let socket = TcpSocket::new(listener, env.clone());

@@ -24,8 +24,7 @@ pub(crate) async fn three_nodes() -> Cluster {
     let (nodes, stop, mut addresses) = (embedded::cluster(3).await, CancellationToken::new(), Vec::new());
     for node in &nodes {
         let (env, metrics) = (node.env().clone(), node.metrics());
-        let (kv, view) = (Arc::new(node.clone()), Arc::new(node.clone()));
-        let api = Arc::new(Api::new(kv, view, metrics.clone(), env.clone(), RequestLimits::default()));
+        let api = Arc::new(Api::new(node, env.clone(), RequestLimits::default()));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         addresses.push(listener.local_addr().unwrap());
         let socket = TcpSocket::new(listener, env.clone());

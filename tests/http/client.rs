@@ -1,4 +1,4 @@
-//! The HTTP client against a mock node. It must return the same results as an in-process `Kv`, and after retries must
+//! The HTTP client against a node with a mock store. It must return the same results as an in-process `Kv`, and after retries must
 //! report the least certain outcome of all attempts.
 
 use std::sync::Arc;
@@ -6,15 +6,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quorate::client::{Client, ClientConfig};
-use quorate::kv::admin::Status;
 use quorate::kv::admin::layouts::{CommitRequest, OperationView};
 use quorate::kv::batch::{BatchResult, Operation};
-use quorate::kv::mock::{MockKv, MockNode, write_timeout};
+use quorate::kv::mock::{MockKv, write_timeout};
 use quorate::kv::{
     ContextToken, Error, ErrorCode, Kv, Lifetime, Outcome, ReadOptions, ReplicaReport, Session, Value, WriteOptions,
 };
 use quorate::platform::env::{Env, Tasks};
-use quorate::platform::metrics::Metrics;
 use quorate::protocol::quorum::Level;
 use quorate::protocol::types::{Bucket, Key, ObjectId};
 use quorate::server::http::{
@@ -24,6 +22,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use crate::support::embedded;
+
 struct Node {
     kv: Arc<MockKv>,
     url: String,
@@ -32,9 +32,9 @@ struct Node {
 
 async fn node(tasks: &Tasks) -> Node {
     let env = Env { tasks: tasks.clone(), ..Env::real() };
-    let (kv, metrics) = (Arc::new(MockKv::default()), Arc::new(Metrics::new()));
-    let view = MockNode { status: Status { node: "a".to_owned(), ..Status::default() }, ..MockNode::default() };
-    let api = Arc::new(Api::new(kv.clone(), Arc::new(view), metrics.clone(), env.clone(), RequestLimits::default()));
+    let node = embedded::single().await;
+    let (kv, metrics) = (Arc::new(MockKv::default()), node.metrics());
+    let api = Arc::new(Api::new(&node, env.clone(), RequestLimits::default()).with_kv(kv.clone()));
     let mut urls = Vec::new();
     for router in [client_router(api.clone()), admin_router(api, None)] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -474,7 +474,7 @@ async fn status_comes_from_an_admin_endpoint() {
     assert_eq!(without.status().await.unwrap_err().code, ErrorCode::BadParameter);
     let admin = vec![dead(), node.admin];
     let configured = client(vec![node.url], |config| config.admin_endpoints = admin);
-    assert_eq!(configured.status().await.unwrap().node, "a");
+    assert_eq!(configured.status().await.unwrap().node, "n1");
     assert!(Client::new(ClientConfig::new(["ftp://x"]), Env::real()).is_err());
     assert!(Client::new(ClientConfig::new(Vec::<String>::new()), Env::real()).is_err());
     tasks.shutdown().await;

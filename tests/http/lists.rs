@@ -4,11 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quorate::client::{Client, ClientConfig};
-use quorate::kv::mock::{MockKv, MockNode};
+use quorate::kv::mock::MockKv;
 use quorate::kv::wire::{KeyDocument, TrailerLine};
 use quorate::kv::{Error, ErrorCode, KeyGap, Kv, ListOptions, Pages, ReplicaReport, WriteOptions};
 use quorate::platform::env::Env;
-use quorate::platform::metrics::Metrics;
 use quorate::protocol::types::{Bucket, Key, ObjectId};
 use quorate::server::http::{Api, Connections, RequestLimits, ServeLimits, TcpSocket, client_router, serve};
 use serde_json::{Value, json};
@@ -17,6 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
 use crate::raw_http;
+use crate::support::embedded;
 
 struct Server {
     address: SocketAddr,
@@ -29,10 +29,9 @@ async fn server() -> Server {
 }
 
 pub(crate) async fn listen(kv: Arc<dyn Kv>) -> SocketAddr {
-    let metrics = Arc::new(Metrics::new());
-    let env = Env::real();
-    let node = Arc::new(MockNode::default());
-    let api = Arc::new(Api::new(kv, node, metrics.clone(), env.clone(), RequestLimits::default()));
+    let node = embedded::single().await;
+    let (metrics, env) = (node.metrics(), Env::real());
+    let api = Arc::new(Api::new(&node, env.clone(), RequestLimits::default()).with_kv(kv));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (socket, stop) = (TcpSocket::new(listener, env.clone()), CancellationToken::new());

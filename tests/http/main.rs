@@ -1,4 +1,4 @@
-//! The HTTP API and its client, against mock stores and in-process nodes.
+//! The HTTP API and its client, against in-process nodes. Some serve a mock store, whose failures a test scripts.
 #![cfg(feature = "http")]
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests may panic and run in real time")]
 
@@ -22,6 +22,7 @@ mod folders;
 mod index;
 #[cfg(feature = "client")]
 mod indexes;
+#[cfg(feature = "sim")]
 mod layouts;
 mod linearizable;
 #[cfg(feature = "client")]

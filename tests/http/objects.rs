@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::kv::mock::{MockKv, MockNode, MockRules, write_timeout};
+use quorate::Node;
+use quorate::kv::mock::{MockKv, MockRules, write_timeout};
 use quorate::kv::wire::from_base64;
 use quorate::kv::{Error, ErrorCode, Outcome};
 use quorate::platform::env::Env;
@@ -20,24 +21,27 @@ use tokio_util::sync::CancellationToken;
 use crate::raw_http;
 use crate::raw_http::cases::{self, Listeners};
 use crate::raw_http::{Response, receive, request};
+use crate::support::embedded;
 
 const MAX_VALUE: usize = 4096;
 
 struct Server {
     address: std::net::SocketAddr,
     admin: std::net::SocketAddr,
+    node: Node,
     kv: Arc<MockKv>,
     metrics: Arc<Metrics>,
     env: Env,
     stop: CancellationToken,
 }
 
-async fn server_with(limits: ServeLimits, node: MockNode, token: Option<AdminToken>) -> Server {
+async fn server_with(limits: ServeLimits, token: Option<AdminToken>) -> Server {
     let kv = Arc::new(MockKv::new(MockRules { max_value: MAX_VALUE, ..MockRules::default() }));
-    let (metrics, env, stop) = (Arc::new(Metrics::new()), Env::real(), CancellationToken::new());
+    let node = embedded::single().await;
+    let (metrics, env, stop) = (node.metrics(), Env::real(), CancellationToken::new());
     let body_time = Duration::from_millis(200);
     let requests = RequestLimits { max_value: MAX_VALUE, body_time, ..RequestLimits::default() };
-    let api = Arc::new(Api::new(kv.clone(), Arc::new(node), metrics.clone(), env.clone(), requests));
+    let api = Arc::new(Api::new(&node, env.clone(), requests).with_kv(kv.clone()));
     let mut addresses = Vec::new();
     for router in [client_router(api.clone()), admin_router(api, token)] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -45,11 +49,11 @@ async fn server_with(limits: ServeLimits, node: MockNode, token: Option<AdminTok
         let socket = TcpSocket::new(listener, env.clone());
         env.tasks.spawn(serve(socket, router, Connections::new(), limits, env.clone(), metrics.clone(), stop.clone()));
     }
-    Server { address: addresses[0], admin: addresses[1], kv, metrics, env, stop }
+    Server { address: addresses[0], admin: addresses[1], node, kv, metrics, env, stop }
 }
 
 async fn server() -> Server {
-    server_with(ServeLimits::default(), MockNode::default(), None).await
+    server_with(ServeLimits::default(), None).await
 }
 
 impl Server {
@@ -404,14 +408,14 @@ async fn unknown_routes_and_methods_return_problem_responses() {
     let owners = server.get("/v1/owners/b/a%2Fb").await.json();
     let id = ObjectId::new(Bucket::new("b").unwrap(), Key::new("a/b").unwrap());
     assert_eq!(owners["token"], id.token().to_string());
-    assert_eq!(owners["owners"].as_array().unwrap().len(), 3);
+    assert_eq!(owners["owners"].as_array().unwrap().len(), 1);
     assert_eq!(server.get("/v1/owners/b/k?w=1").await.problem(), "bad_parameter");
 }
 
 #[tokio::test]
 async fn admin_token_is_required_except_for_health_checks() {
-    let node = MockNode { metrics: "m 1\n".to_owned(), not_ready: Some("starting".to_owned()), ..MockNode::default() };
-    let server = server_with(ServeLimits::default(), node, Some(AdminToken::new("secret"))).await;
+    let server = server_with(ServeLimits::default(), Some(AdminToken::new("secret"))).await;
+    server.node.drain();
     assert_eq!(server.admin("/livez", &[]).await.status, 200);
     let ready = server.admin("/readyz", &[]).await;
     assert_eq!((ready.status, ready.problem().as_str()), (503, "not_serving"));
@@ -433,7 +437,7 @@ async fn admin_token_is_required_except_for_health_checks() {
         }
     }
     let token = [("Authorization", "bearer secret")];
-    assert_eq!(server.admin("/metrics", &token).await.body, b"m 1\n");
+    assert!(String::from_utf8(server.admin("/metrics", &token).await.body).unwrap().contains("\nquorate_"));
     assert!(server.admin("/admin/members", &token).await.json()["members"].is_array());
     assert_eq!(server.admin("/admin/ring", &token).await.json()["version"], 1);
     assert_eq!(server.admin("/admin/status", &token).await.status, 200);
@@ -453,7 +457,7 @@ async fn admin_token_is_required_except_for_health_checks() {
     assert_eq!(server.admin("/admin/hints", &token).await.json()["keys"], 0);
     assert_eq!(server.admin("/admin/hints?r=1", &token).await.problem(), "bad_parameter");
     assert_eq!(server.admin("/admin/hints/wait", &token).await.problem(), "method_not_allowed");
-    assert_eq!(server.admin("/admin/workers", &token).await.json()["workers"], serde_json::json!([]));
+    assert_eq!(server.admin("/admin/workers", &token).await.json()["node"], "n1");
     assert_eq!(server.admin("/admin/workers?r=1", &token).await.problem(), "bad_parameter");
     assert_eq!(server.admin("/admin/workers/hints/pause", &token).await.problem(), "method_not_allowed");
     assert_eq!(server.admin("/nowhere", &token).await.problem(), "no_such_route");
@@ -477,7 +481,7 @@ async fn headers_are_bounded() {
 #[tokio::test]
 async fn slow_connections_are_evicted_for_new_clients() {
     let limits = ServeLimits { max_connections: 32, ..ServeLimits::default() };
-    let server = server_with(limits, MockNode::default(), None).await;
+    let server = server_with(limits, None).await;
     let mut slow = Vec::new();
     for _ in 0..300 {
         let mut stream = TcpStream::connect(server.address).await.unwrap();
@@ -496,7 +500,7 @@ async fn slow_connections_are_evicted_for_new_clients() {
 #[tokio::test]
 async fn header_timeout_closes_the_connection() {
     let limits = ServeLimits { head_time: Duration::from_millis(50), ..ServeLimits::default() };
-    let server = server_with(limits, MockNode::default(), None).await;
+    let server = server_with(limits, None).await;
     for sent in [&b""[..], b"GET /v1/kv/b/k HT"] {
         let mut stream = TcpStream::connect(server.address).await.unwrap();
         stream.write_all(sent).await.unwrap();

@@ -21,8 +21,7 @@ async fn cluster() -> (Vec<Node>, [SocketAddr; 2], CancellationToken) {
     let (nodes, stop) = (embedded::cluster(3).await, CancellationToken::new());
     let node = nodes[0].clone();
     let (env, metrics) = (node.env().clone(), node.metrics());
-    let (kv, view) = (Arc::new(node.clone()), Arc::new(node));
-    let api = Arc::new(Api::new(kv, view, metrics.clone(), env.clone(), RequestLimits::default()));
+    let api = Arc::new(Api::new(&node, env.clone(), RequestLimits::default()));
     let mut addresses = Vec::new();
     for router in [client_router(api.clone()), admin_router(api, None)] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

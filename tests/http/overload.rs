@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorate::kv::mock::{MockKv, MockNode};
+use quorate::Node;
+use quorate::kv::mock::MockKv;
 use quorate::platform::env::{BoxFuture, Clock, Env};
 use quorate::platform::metrics::Metrics;
 use quorate::protocol::types::{Mono, Wall};
@@ -18,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::raw_http;
 use crate::raw_http::{receive, request};
+use crate::support::embedded;
 use crate::support::wait::until;
 
 struct Server {
@@ -26,12 +28,12 @@ struct Server {
 }
 
 async fn server(limits: ServeLimits, requests: RequestLimits) -> Server {
-    server_of(MockNode::default(), Env::real(), limits, requests).await
+    server_of(&embedded::single().await, Env::real(), limits, requests).await
 }
 
-async fn server_of(node: MockNode, env: Env, limits: ServeLimits, requests: RequestLimits) -> Server {
-    let metrics = Arc::new(Metrics::new());
-    let api = Arc::new(Api::new(Arc::new(MockKv::default()), Arc::new(node), metrics.clone(), env.clone(), requests));
+async fn server_of(node: &Node, env: Env, limits: ServeLimits, requests: RequestLimits) -> Server {
+    let metrics = node.metrics();
+    let api = Arc::new(Api::new(node, env.clone(), requests).with_kv(Arc::new(MockKv::default())));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (socket, stop) = (TcpSocket::new(listener, env.clone()), CancellationToken::new());
@@ -201,8 +203,9 @@ impl Clock for ManualClock {
 async fn overloaded_server(end: bool, limits: ServeLimits) -> (Server, Arc<ManualClock>) {
     let waits = Arc::new(ManualClock { end, count: AtomicUsize::new(0), now: AtomicU64::new(0) });
     let env = Env { clock: waits.clone(), ..Env::real() };
-    let node = MockNode { behind: true.into(), ..MockNode::default() };
-    (server_of(node, env, limits, RequestLimits::default()).await, waits)
+    let node = embedded::single().await;
+    node.set_overloaded(true);
+    (server_of(&node, env, limits, RequestLimits::default()).await, waits)
 }
 
 #[tokio::test]

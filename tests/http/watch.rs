@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate::changes::ChangeCursor;
 use quorate::errors::ErrorReason;
-use quorate::kv::mock::{MockKv, MockNode};
+use quorate::kv::mock::MockKv;
 use quorate::platform::env::Env;
 use quorate::platform::metrics::Metrics;
 use quorate::server::http::{Api, Connections, RequestLimits, ServeLimits, TcpSocket, client_router, serve};
@@ -175,9 +175,9 @@ impl MockServer {
     }
 
     async fn with_limits(limits: ServeLimits) -> Self {
-        let (kv, metrics, env) = (Arc::new(MockKv::default()), Arc::new(Metrics::new()), Env::real());
-        let api =
-            Api::new(kv.clone(), Arc::new(MockNode::default()), metrics.clone(), env.clone(), RequestLimits::default());
+        let node = embedded::single().await;
+        let (kv, metrics, env) = (Arc::new(MockKv::default()), node.metrics(), Env::real());
+        let api = Api::new(&node, env.clone(), RequestLimits::default()).with_kv(kv.clone());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, routes) = (listener.local_addr().unwrap(), client_router(Arc::new(api)));
         let (socket, stop) = (TcpSocket::new(listener, env.clone()), CancellationToken::new());
@@ -299,8 +299,7 @@ async fn client_streams_end_at_an_expired_cursor_and_poll_a_server_that_cannot_w
     let Some(Err(HandleError::Kv(error))) = pages.next().await else { panic!("the cursor has not expired") };
     assert!(error.reason() == Some(ErrorReason::CursorExpired) && pages.next().await.is_none());
 
-    // The mock server has no bucket settings either, so a `Kv` with default ones stands in between.
-    let near = NearCache::new(WithoutSettings(remote), 1 << 20, Duration::MAX);
+    let near = NearCache::new(remote, 1 << 20, Duration::MAX);
     let cached = near.open_bucket("b").unwrap().level(Level::One).timeout(TIMEOUT / 2);
     let mut values = cached.watch("k").await.unwrap();
     assert_eq!((values.next().await.unwrap().unwrap(), cached.get("k").await.unwrap()), (None, None));
@@ -317,38 +316,6 @@ async fn waiting_request_leaves_a_frozen_endpoint_even_without_routing() {
     let options = ChangeOptions::default().with_wait(5 * TIMEOUT);
     let page = quorate::Kv::changes(&remote, quorate::Bucket::new("b").unwrap(), options);
     assert_eq!(tokio::time::timeout(TIMEOUT, page).await.unwrap().unwrap().changes.len(), 1);
-}
-
-struct WithoutSettings(Client);
-
-mod without_settings {
-    use quorate::changes::WatchKv;
-    use quorate::listing::{KeyPage, ListOptions};
-    use quorate::options::{ReadOptions, WriteOptions};
-    use quorate::platform::env::BoxFuture;
-    use quorate::*;
-
-    impl Kv for super::WithoutSettings {
-        fn get(&self, id: ObjectId, options: ReadOptions) -> BoxFuture<'_, Result<ReadAnswer, Error>> {
-            self.0.get(id, options)
-        }
-
-        fn put(&self, id: ObjectId, value: Value, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-            self.0.put(id, value, options)
-        }
-
-        fn delete(&self, id: ObjectId, options: WriteOptions) -> BoxFuture<'_, Result<WriteAnswer, Error>> {
-            self.0.delete(id, options)
-        }
-
-        fn list(&self, bucket: Bucket, options: ListOptions) -> BoxFuture<'_, Result<KeyPage, Error>> {
-            self.0.list(bucket, options)
-        }
-
-        fn as_watch(&self) -> Option<&dyn WatchKv> {
-            self.0.as_watch()
-        }
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,9 +7,7 @@ use std::time::Duration;
 use quorate::client::{Client, ClientConfig};
 use quorate::kv::ErrorCode;
 use quorate::kv::admin::layouts::{CommitRequest, PlanRequest};
-use quorate::kv::admin::{
-    HealthWarning, RepairRequest, WorkerCommand,
-};
+use quorate::kv::admin::{HealthWarning, RepairRequest, WorkerCommand};
 use quorate::node::Node;
 use quorate::platform::env::Env;
 use quorate::server::http::{Api, Connections, RequestLimits, ServeLimits, TcpSocket, admin_router, serve};
@@ -34,8 +32,7 @@ const WORKERS: [&str; 10] = [
 
 async fn admin_of(node: &Node, stop: &CancellationToken) -> SocketAddr {
     let (env, metrics) = (node.env().clone(), node.metrics());
-    let (kv, view) = (Arc::new(node.clone()), Arc::new(node.clone()));
-    let api = Arc::new(Api::new(kv, view, metrics.clone(), env.clone(), RequestLimits::default()));
+    let api = Arc::new(Api::new(node, env.clone(), RequestLimits::default()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let socket = TcpSocket::new(listener, env.clone());

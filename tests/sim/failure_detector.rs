@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::kv::admin::{MemberView, };
+use quorate::kv::admin::MemberView;
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::net::{CrashKind, Link};
 use quorate::sim::time::{self, SimTime};

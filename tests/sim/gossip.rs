@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::dynamo::cluster::{DiskState, GossipSnapshot};
-use quorate::kv::admin::{MemberView, };
+use quorate::kv::admin::MemberView;
 use quorate::platform::transport::messages::{LastRunReply, ReplyBody};
 use quorate::protocol::membership::ProcessRun;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate::dynamo::cluster::{LayoutSnapshot, ProposalOutcome};
 use quorate::dynamo::repair::HINTS_CARRIED;
-use quorate::kv::admin::{WorkerCommand};
+use quorate::kv::admin::WorkerCommand;
 use quorate::kv::{ContextToken, ErrorCode, Outcome, ReadOptions, WriteOptions};
 use quorate::node::Config;
 use quorate::platform::env::bugs;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::Level;
-use quorate::kv::admin::{WorkerCommand};
+use quorate::kv::admin::WorkerCommand;
 use quorate::options::WriteOptions;
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;

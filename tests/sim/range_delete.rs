@@ -1,7 +1,7 @@
 //! Deleting a range while replicas are down, and after an attempt that reached too few of them.
 
 use quorate::Level;
-use quorate::kv::admin::{WorkerCommand};
+use quorate::kv::admin::WorkerCommand;
 use quorate::sim::cluster::Setup;
 
 use crate::harness::{SECOND, kill_and_wait, sim, start_cluster};

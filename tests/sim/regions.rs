@@ -3,7 +3,7 @@
 
 use quorate::dynamo::replica::WriteBlockReason;
 use quorate::kv::admin::layouts::{AbortRequest, CommitRequest, LabelsRequest, PlanRequest};
-use quorate::kv::admin::{WorkerCommand};
+use quorate::kv::admin::WorkerCommand;
 use quorate::kv::{Error, ErrorCode, Outcome, WriteAnswer, WriteOptions};
 use quorate::node::Config;
 use quorate::protocol::quorum::Level;

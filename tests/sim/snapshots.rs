@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate::dynamo::replica::name_of;
 use quorate::kv::admin::layouts::{CommitRequest, OperationView, PlanRequest};
-use quorate::kv::admin::{SnapshotRequest};
+use quorate::kv::admin::SnapshotRequest;
 use quorate::kv::{Kv as _, ReadOptions, WriteOptions};
 use quorate::platform::env::{Tasks, bugs};
 use quorate::platform::transport::CallResponse;
@@ -373,7 +373,7 @@ trait SteerHints {
 
 impl SteerHints for quorate::node::Node {
     fn set_hints_paused(&self, pause: bool) {
-        use quorate::kv::admin::{WorkerCommand};
+        use quorate::kv::admin::WorkerCommand;
         self.steer("hints", if pause { WorkerCommand::Pause } else { WorkerCommand::Resume }).unwrap();
     }
 }

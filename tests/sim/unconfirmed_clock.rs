@@ -1,6 +1,6 @@
 //! A node that does not know the time refuses what involves an expiry, and serves everything else (I-CLOCK).
 
-use quorate::kv::admin::{ClockConfirmation, };
+use quorate::kv::admin::ClockConfirmation;
 use quorate::listing::ListOptions;
 use quorate::options::{Lifetime, ReadOptions, WriteOptions, WriteRequest};
 use quorate::platform::transport::messages::RequestBody;

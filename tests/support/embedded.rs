@@ -26,6 +26,11 @@ pub(crate) fn audit(node: &Node, partitions: u32) -> replica::Audit {
     }
 }
 
+/// Starts a cluster of one node.
+pub(crate) async fn single() -> Node {
+    cluster(1).await.remove(0)
+}
+
 pub(crate) async fn cluster(size: usize) -> Vec<Node> {
     cluster_with(size, |_| {}).await
 }

@@ -27,7 +27,7 @@ pub(crate) use limits::{BucketLimits, Limited, Queue, Quota};
 pub(crate) use meter::Meter;
 pub(crate) use metered::{Ended, Metered};
 pub use views::BucketStatistics;
-pub(crate) use views::{HotEntry, HotLists, HotView, };
+pub(crate) use views::{HotEntry, HotLists, HotView};
 
 use crate::protocol::types::{Bucket, Trace};
 

@@ -1,7 +1,7 @@
 //! Metrics and region cuts for applications that embed nodes.
 
 use crate::kv::Error;
-use crate::kv::admin::{FaultKind, FaultRequest, };
+use crate::kv::admin::{FaultKind, FaultRequest};
 use crate::node::Node;
 
 /// Returns a node's metrics in the Prometheus text format, as its `/metrics` route does.

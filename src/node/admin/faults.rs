@@ -6,9 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::kv::admin::{
-    DiskFault, DiskFaultView, FaultKind, FaultRequest, FaultView, FaultsView,
-};
+use crate::kv::admin::{DiskFault, DiskFaultView, FaultKind, FaultRequest, FaultView, FaultsView};
 use crate::kv::{Error, ErrorCode};
 use crate::node::state::NodeState;
 use crate::node::{Builder, Node};

@@ -20,7 +20,7 @@ use crate::kv::admin::plans::{
     summary, undecided,
 };
 use crate::kv::admin::progress::{LocalObservations, layout_view, operation_stage, operation_view};
-use crate::kv::admin::{ChangeView, };
+use crate::kv::admin::ChangeView;
 use crate::kv::wire::date;
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::node::Node;

@@ -124,7 +124,7 @@ impl BoundListeners {
             state.gossiper.advertise_admin_address(address);
         }
 
-        let api = Api::new(node, listeners.requests.clone());
+        let api = Api::new(node, env.clone(), listeners.requests.clone());
         let api = Arc::new(api.with_response_budget(Arc::clone(&listeners.responses)));
 
         let clients = Connections::new();

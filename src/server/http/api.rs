@@ -86,8 +86,7 @@ impl std::fmt::Debug for Api {
 impl Api {
     /// Creates the handler state. `limits` can be updated while serving.
     #[must_use]
-    pub fn new(node: &Node, limits: impl Into<Setting<RequestLimits>>) -> Self {
-        let env = node.services().state.env.clone();
+    pub fn new(node: &Node, env: Env, limits: impl Into<Setting<RequestLimits>>) -> Self {
         let metrics = node.metrics();
         let boot = env.entropy.u64() >> 16;
         Self {

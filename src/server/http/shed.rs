@@ -327,14 +327,15 @@ mod tests {
     use hyper_util::rt::TokioIo;
     use proptest::prelude::*;
     use proptest::sample::Index;
+    use tokio::runtime::{Builder, Runtime};
 
     use super::*;
-    use crate::kv::mock::{MockKv, MockNode};
+    use crate::kv::mock::MockKv;
     use crate::kv::{Kv, WriteOptions};
+    use crate::node::Node;
     use crate::platform::env::Env;
-    use crate::platform::metrics::Metrics;
     use crate::protocol::types::sync::Mutex;
-    use crate::protocol::types::{Bucket, Key, ObjectId, Setting};
+    use crate::protocol::types::{Bucket, Key, ObjectId};
     use crate::server::http::guarded_body::GuardedBody;
     use crate::server::http::{Api, RequestLimits, client_router};
     use crate::server::listener::connections::Connections;
@@ -342,7 +343,7 @@ mod tests {
     /// Fake client socket that sends scripted chunks and records the responses.
     struct Client {
         pieces: VecDeque<Piece>,
-        behind: Setting<bool>,
+        node: Node,
         output: Arc<Mutex<Vec<u8>>>,
         all: usize,
         /// Pseudo-random limit on the bytes accepted per write.
@@ -364,7 +365,7 @@ mod tests {
             let output = parse_responses(&this.output.lock()).len();
             match this.pieces.front_mut() {
                 Some(piece) if output >= piece.after => {
-                    this.behind.set(piece.behind);
+                    this.node.set_overloaded(piece.behind);
                     let size = piece.bytes.len().min(into.remaining());
                     into.put_slice(&piece.bytes.drain(..size).collect::<Vec<_>>());
                     if piece.bytes.is_empty() {
@@ -420,18 +421,42 @@ mod tests {
         }
     }
 
-    /// Sends `pieces` on a new connection to a store containing keys `0..all`, and returns the response bytes.
-    async fn run_connection(pieces: Vec<Piece>, all: usize, write_limit: usize, head_time: Duration) -> Vec<u8> {
+    /// A node on its own runtime, so that its timers stay out of a connection's paused time.
+    struct Server {
+        node: Node,
+        runtime: Runtime,
+    }
+
+    impl Server {
+        fn start() -> Self {
+            let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+            let node = runtime.block_on(Node::builder().peer_listen("127.0.0.1:0").start()).unwrap();
+            runtime.block_on(node.wait_until_ready()).unwrap();
+            Self { node, runtime }
+        }
+
+        /// Sends `pieces` on a new connection to a store containing keys `0..all`, and returns the response bytes.
+        fn run(&self, pieces: Vec<Piece>, all: usize, write_limit: usize, head_time: Duration) -> Vec<u8> {
+            let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+            runtime.block_on(connect(&self.node, pieces, all, write_limit, head_time))
+        }
+    }
+
+    impl Drop for Server {
+        fn drop(&mut self) {
+            self.runtime.block_on(self.node.crash());
+        }
+    }
+
+    async fn connect(node: &Node, pieces: Vec<Piece>, all: usize, write_limit: usize, head_time: Duration) -> Vec<u8> {
         let kv = Arc::new(MockKv::default());
-        let node = MockNode::default();
         let env = Env::real();
         for key in 0..all {
             let id = ObjectId::new(Bucket::new("b").unwrap(), Key::new(key.to_string()).unwrap());
             kv.put(id, format!("value {key}").into(), WriteOptions::default()).await.unwrap();
         }
-        let behind = node.behind.clone();
         let output = Arc::<Mutex<Vec<u8>>>::default();
-        let api = Api::new(kv, Arc::new(node), Arc::new(Metrics::new()), env.clone(), RequestLimits::default());
+        let api = Api::new(node, env.clone(), RequestLimits::default()).with_kv(kv);
         let routes = &Arc::new(client_router(Arc::new(api)));
         let connection = Arc::new(Connections::new().open(1).unwrap());
         let served = Arc::clone(&connection);
@@ -444,7 +469,7 @@ mod tests {
         });
         let client = Client {
             pieces: pieces.into(),
-            behind,
+            node: node.clone(),
             output: Arc::clone(&output),
             all,
             write_limit: write_limit + 1,
@@ -493,13 +518,14 @@ mod tests {
         }
     }
 
-    proptest! {
-        #[test]
-        fn each_request_gets_its_own_response_however_it_is_split(
+    #[test]
+    fn each_request_gets_its_own_response_however_it_is_split() {
+        let server = Server::start();
+        proptest!(|(
             requests in prop::collection::vec((test_request(), any::<bool>(), prop::bool::weighted(0.8)), 1..12),
             cuts in prop::collection::vec(any::<Index>(), 0..4),
-            takes in 0usize..508,
-        ) {
+            takes in 0usize..508
+        )| {
             let mut pieces: Vec<Piece> = Vec::new();
             for (index, (test_request, behind, waits)) in requests.iter().enumerate() {
                 pieces.push(Piece { bytes: test_request.text(index), after: if *waits { index } else { 0 }, behind: *behind });
@@ -515,8 +541,7 @@ mod tests {
                     piece.bytes.extend(rest.bytes);
                 }
             }
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
-            let output = runtime.block_on(run_connection(pieces, requests.len(), takes, Duration::from_secs(30)));
+            let output = server.run(pieces, requests.len(), takes, Duration::from_secs(30));
             let output = parse_responses(&output);
             prop_assert_eq!(output.len(), requests.len());
             for (index, ((test_request, ..), (status, body))) in requests.iter().zip(output).enumerate() {
@@ -529,18 +554,20 @@ mod tests {
                     (TestRequest::Put { .. }, _) => prop_assert_eq!(status, 204),
                 }
             }
-        }
+        });
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn delayed_rejection_does_not_trigger_the_idle_timeout() {
+    #[test]
+    fn delayed_rejection_does_not_trigger_the_idle_timeout() {
+        let server = Server::start();
         let get = |at| Piece { bytes: TestRequest::Get.text(at), after: at, behind: true };
-        let output = run_connection((0..5).map(get).collect(), 5, 500, Duration::from_millis(300)).await;
+        let output = server.run((0..5).map(get).collect(), 5, 500, Duration::from_millis(300));
         assert_eq!(parse_responses(&output).into_iter().map(|(status, _)| status).collect::<Vec<_>>(), [503; 5]);
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn fragment_is_detected_wherever_the_head_is_split() {
+    #[test]
+    fn fragment_is_detected_wherever_the_head_is_split() {
+        let server = Server::start();
         let hash = &b"GET /v1/kv/b/0#1 HTTP/1.1\r\nhost: x\r\n\r\n"[..];
         let piece = |bytes: &[u8], after| Piece { bytes: bytes.to_vec(), after, behind: false };
         // After a chunked body, request boundaries are no longer tracked.
@@ -550,15 +577,16 @@ mod tests {
                 let (head, rest) = hash.split_at(cut);
                 let pieces =
                     vec![piece(&first, 0), piece(head, 1), piece(rest, 1), piece(&TestRequest::Get.text(0), 2)];
-                let output = run_connection(pieces, 3, 500, Duration::from_secs(30)).await;
+                let output = server.run(pieces, 3, 500, Duration::from_secs(30));
                 let statuses: Vec<u16> = parse_responses(&output).into_iter().map(|(status, _)| status).collect();
                 assert_eq!(statuses, [204, 400, 200], "cut after {cut} bytes, chunked: {chunked}");
             }
         }
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn unread_body_is_not_mistaken_for_a_request_line() {
+    #[test]
+    fn unread_body_is_not_mistaken_for_a_request_line() {
+        let server = Server::start();
         // The body is chunked, so its end is unknown, and the request is rejected before it is read.
         let head = b"POST /v1/kv/b/0 HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n";
         let piece = |bytes: &[u8], after| Piece { bytes: bytes.to_vec(), after, behind: false };
@@ -571,7 +599,7 @@ mod tests {
                 piece(&TestRequest::Get.text(0), 1),
                 piece(b"GET /v1/kv/b/0#1 HTTP/1.1\r\nhost: x\r\n\r\n", 2),
             ];
-            let output = run_connection(pieces, 3, 500, Duration::from_secs(30)).await;
+            let output = server.run(pieces, 3, 500, Duration::from_secs(30));
             let statuses: Vec<u16> = parse_responses(&output).into_iter().map(|(status, _)| status).collect();
             assert_eq!(statuses, [405, 200, 400], "{line:?}");
         }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 pub(crate) mod cases;
@@ -39,7 +39,7 @@ impl Response {
 }
 
 /// Reads one response. With `head`, expects no body regardless of Content-Length.
-pub(crate) async fn receive(stream: &mut TcpStream, head: bool) -> Option<Response> {
+pub(crate) async fn receive(stream: &mut (impl AsyncRead + Unpin), head: bool) -> Option<Response> {
     let mut bytes = Vec::new();
     let mut byte = [0];
     while !bytes.ends_with(b"\r\n\r\n") {

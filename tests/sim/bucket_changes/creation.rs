@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::kv::admin::{Precondition};
+use quorate::kv::admin::Precondition;
 use quorate::options::WriteOptions;
 use quorate::platform::env::unstable::{FORGET_FENCE, IGNORE_FENCE};
 use quorate::platform::transport::messages::RequestBody;

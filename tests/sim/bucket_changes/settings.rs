@@ -1,7 +1,7 @@
 //! Of the settings changes with one ETag, at most one succeeds.
 
 use quorate::ErrorCode;
-use quorate::kv::admin::{Precondition};
+use quorate::kv::admin::Precondition;
 use quorate::platform::env::unstable::TRUST_SETTINGS_LEASE;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::time::SimTime;

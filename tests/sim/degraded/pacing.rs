@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use quorate::kv::admin::{WorkerCommand};
+use quorate::kv::admin::WorkerCommand;
 use quorate::options::WriteOptions;
 use quorate::sim::cluster::Setup;
 

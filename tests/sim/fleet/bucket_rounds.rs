@@ -1,7 +1,7 @@
 //! A bucket's dead keys are freed while a region without replicas of it is silent, and that brings back no value.
 
 use quorate::dynamo::replica::{MergeCause, MergeRequest, Place};
-use quorate::kv::admin::{WorkerCommand};
+use quorate::kv::admin::WorkerCommand;
 use quorate::platform::env::bugs::ACCEPT_SEALED_EPOCH;
 use quorate::protocol::causality::MergeRules;
 use quorate::{BucketHandle, Level};

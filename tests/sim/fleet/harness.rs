@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::kv::admin::{WorkerCommand};
+use quorate::kv::admin::WorkerCommand;
 use quorate::node::{Config, NodeOptions, OnDataLoss};
 use quorate::platform::env::{Blocking, Buggify, Clock, Entropy, Env, Tasks};
 use quorate::platform::storage::Keyspace;

@@ -2,7 +2,7 @@
 
 use quorate::Level;
 use quorate::indexes::IndexSpec;
-use quorate::kv::admin::{WorkerCommand};
+use quorate::kv::admin::WorkerCommand;
 use quorate::options::{Lifetime, WriteOptions};
 use quorate::platform::env::unstable as bugs;
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quorate::indexes::{BuildState, IndexKv as _, IndexQuery, IndexSpec, IndexStatus};
-use quorate::kv::admin::{WorkerCommand};
+use quorate::kv::admin::WorkerCommand;
 use quorate::listing::{ListOptions, ListRange};
 use quorate::options::WriteOptions;
 use quorate::platform::storage::Keyspace;

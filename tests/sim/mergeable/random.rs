@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::kv::Update;
-use quorate::kv::admin::{WorkerCommand};
+use quorate::kv::admin::WorkerCommand;
 use quorate::node::Node;
 use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
 use quorate::platform::env::{Entropy, Tasks, bugs};

@@ -1,6 +1,6 @@
 //! The checker fails without each rule of a query. Three rules matter only in states that need a script.
 
-use quorate::kv::admin::{WorkerCommand};
+use quorate::kv::admin::WorkerCommand;
 use quorate::options::WriteOptions;
 use quorate::platform::env::Entropy;
 use quorate::platform::env::unstable as bugs;

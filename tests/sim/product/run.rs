@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use quorate::kv::admin::{BucketView};
+use quorate::kv::admin::BucketView;
 use quorate::platform::env::Entropy;
 use quorate::sim::cluster::Cluster;
 use quorate::{Error, ErrorCode, Kv, Node, ObjectId, Outcome};

@@ -199,8 +199,8 @@ impl Cluster {
         let transport = injected_bugs::wrap_transport(bug, Arc::clone(&faults) as Arc<dyn Transport>, &env);
         let node = Node::start_on(env.clone(), config, storage, transport).await?;
         let listener = SimListener::bind(&format!("0.0.0.0:{}", http::PORT), Arc::clone(&self.world)).await?;
-        let (kv, view, metrics) = (Arc::new(node.clone()), Arc::new(node.clone()), node.metrics());
-        let api = Arc::new(Api::new(kv, view, Arc::clone(&metrics), env.clone(), RequestLimits::default()));
+        let metrics = node.metrics();
+        let api = Arc::new(Api::new(&node, env.clone(), RequestLimits::default()));
         let (orders, mut taken) = mpsc::unbounded_channel();
         let alive =
             Process { node: node.clone(), env: env.clone(), orders, tcp: counters, faults: Arc::clone(&faults) };
