@@ -45,8 +45,6 @@ mod list;
 pub(crate) mod mergeable;
 pub mod mock;
 mod near_cache;
-#[cfg_attr(not(feature = "redis"), expect(dead_code, reason = "only the Redis listener calls it"))]
-pub(crate) mod notifications;
 pub(crate) mod range_delete;
 mod reason;
 mod request;

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 
 use super::Broker;
 use super::messages::{CheckOutbox, Deliver, OutboxState, Receivers, WireMessage};
-use crate::kv::notifications::Published;
+use super::subscription::Published;
 use crate::platform::env::Bug;
 use crate::protocol::types::{Mono, StoreId};
 

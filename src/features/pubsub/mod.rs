@@ -6,6 +6,7 @@
 mod inbox;
 mod messages;
 mod outbox;
+mod subscription;
 mod topics;
 
 use std::collections::BTreeMap;
@@ -19,11 +20,11 @@ use tokio::sync::Notify;
 use self::inbox::Sender;
 use self::messages::{CheckOutbox, CountSubscribers, Deliver, SubscriberCounts};
 use self::outbox::Outbox;
+pub(crate) use self::subscription::{Published, Selection, Subscriber, Topic, TopicKind};
 use self::topics::Topics;
 use crate::dynamo::cluster::NodeContext;
 use crate::dynamo::peers::Peers;
 use crate::kv::Error;
-use crate::kv::notifications::{PubSub, Published, Selection, Subscriber, Topic, TopicKind};
 use crate::platform::env::compute::compute;
 use crate::platform::env::{BoxFuture, Env};
 use crate::platform::metrics::Metrics;
@@ -89,10 +90,9 @@ impl Broker {
         let (names, counts) = counts.into_iter().flatten().unzip();
         SubscriberCounts { names, counts, is_too_large }
     }
-}
 
-impl PubSub for Broker {
-    fn subscribe(&self, subscriber: Arc<dyn Subscriber>, topic: &Topic) -> Result<(), Error> {
+    /// Adds a subscription that the subscriber does not have yet.
+    pub(crate) fn subscribe(&self, subscriber: Arc<dyn Subscriber>, topic: &Topic) -> Result<(), Error> {
         let mut topics = self.topics.lock();
         if topics.is_empty() {
             self.subscribed.notify_one();
@@ -102,11 +102,13 @@ impl PubSub for Broker {
         Ok(())
     }
 
-    fn unsubscribe(&self, subscriber: i64, topic: &Topic) {
+    /// Removes a subscription. The subscriber gets no message for it afterwards.
+    pub(crate) fn unsubscribe(&self, subscriber: i64, topic: &Topic) {
         self.metrics.redis.subscriptions.dec_by(self.topics.lock().remove(subscriber, topic).into());
     }
 
-    fn publish(self: Arc<Self>, message: Published) -> BoxFuture<'static, u64> {
+    /// Delivers a message, and returns the number of subscriptions that are known to have received it.
+    pub(crate) fn publish(self: Arc<Self>, message: Published) -> BoxFuture<'static, u64> {
         Box::pin(async move {
             self.metrics.redis.published.inc();
             let (here, is_heavy) = {
@@ -123,7 +125,8 @@ impl PubSub for Broker {
         })
     }
 
-    fn census(&self, kind: TopicKind, selection: Selection) -> BoxFuture<'_, Option<BTreeMap<Bytes, u64>>> {
+    /// Counts the subscribers of each selected topic, on the nodes that respond. Returns `None` if one has too many.
+    pub(crate) fn census(&self, kind: TopicKind, selection: Selection) -> BoxFuture<'_, Option<BTreeMap<Bytes, u64>>> {
         Box::pin(async move {
             let (pattern, names) = match selection {
                 Selection::Matching(pattern) => (Some(pattern), Vec::new()),
@@ -147,7 +150,8 @@ impl PubSub for Broker {
         })
     }
 
-    fn local_topics(&self, kind: TopicKind) -> usize {
+    /// Returns the number of this node's topics of a kind.
+    pub(crate) fn local_topics(&self, kind: TopicKind) -> usize {
         self.topics.lock().len(kind)
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::datatypes::redis::{glob_matches, search_cost};
 use crate::kv::Error;
-use crate::kv::notifications::{Published, Subscriber, Topic, TopicKind};
+use super::subscription::{Published, Subscriber, Topic, TopicKind};
 use crate::protocol::types::Mono;
 
 /// Maximum memory of the subscriptions.

@@ -282,7 +282,7 @@ async fn until_ready<'a>(
         return Ok(place);
     }
     let id = ObjectId::new(session.bucket().clone(), Key::new(probe.key.clone())?);
-    let mut signal = Arc::clone(&server.signals).listen(&id).map_err(Failure::of_read)?;
+    let mut signal = server.watches.listen(&id).map_err(Failure::of_read)?;
     let mut without_line = LineState::default();
     if !pause.is_zero() {
         server.env.clock.sleep(pause).await;

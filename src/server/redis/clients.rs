@@ -11,7 +11,7 @@ use super::mailbox::{Mailbox, Push};
 use super::outage::Presence;
 use super::redelivery::OwnRecord;
 use crate::datatypes::redis::{Protocol, Reply};
-use crate::kv::notifications::{Published, Subscriber};
+use crate::features::pubsub::{Published, Subscriber};
 use crate::platform::env::Entropy;
 use crate::platform::metrics::Metrics;
 use crate::protocol::types::Mono;

@@ -12,7 +12,7 @@ use crate::datatypes::redis::{
     Access, Command, CommandError, KeyPositions, Reply, Scope, all_commands, find, glob_matches, parse_integer,
 };
 use crate::kv::keyspace::{KeyCount, KeyspaceKind};
-use crate::kv::notifications::TopicKind;
+use crate::features::pubsub::TopicKind;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Bucket, Wall};
 

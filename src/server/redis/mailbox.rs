@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 
 use crate::datatypes::redis::{Protocol, Reply};
-use crate::kv::notifications::Published;
+use crate::features::pubsub::Published;
 use crate::protocol::types::sync::Mutex;
 
 /// Size of the queued pushes from which the next one closes the connection.

@@ -12,7 +12,7 @@ use super::output::Output;
 use super::server::Server;
 use super::session::{Call, Session, keyword};
 use crate::datatypes::redis::{CommandError, Protocol, Reply};
-use crate::kv::notifications::{Published, Selection, Subscriber, Topic, TopicKind};
+use crate::features::pubsub::{Published, Selection, Subscriber, Topic, TopicKind};
 use crate::platform::security::tokens::Right;
 
 /// Tokens get their rights on channels as on a bucket of this name.

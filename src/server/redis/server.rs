@@ -19,7 +19,8 @@ use super::write_ids::WriteIds;
 use super::{connection, redelivery};
 use crate::datatypes::redis::Reply;
 use crate::features::clients::Directory;
-use crate::kv::notifications::{KeySignals, PubSub};
+use crate::features::pubsub::Broker;
+use crate::features::watch::Watches;
 use crate::kv::usage::Meter;
 use crate::node::{Node, RedisOptions};
 use crate::platform::env::Env;
@@ -39,8 +40,8 @@ const MIN_BUCKET_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node's Redis listener.
 pub(crate) struct Server {
     pub(super) node: Node,
-    pub(super) signals: Arc<dyn KeySignals>,
-    pub(super) broker: Arc<dyn PubSub>,
+    pub(super) watches: Arc<Watches>,
+    pub(super) broker: Arc<Broker>,
     pub(super) directory: Directory,
     pub(super) meter: Arc<Meter>,
     pub(super) access: AccessControl,
@@ -110,8 +111,8 @@ impl Server {
             started: env.clock.now(),
             buckets,
             node: node.clone(),
-            signals: Arc::clone(&state.watches) as _,
-            broker: Arc::clone(&state.broker) as _,
+            watches: Arc::clone(&state.watches),
+            broker: Arc::clone(&state.broker),
             directory: Directory(state.peers.clone()),
             meter: Arc::clone(&state.usage.meter),
             security: node.security(),

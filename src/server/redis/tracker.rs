@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::clients::Client;
 use super::mailbox::Push;
-use crate::kv::notifications::Subscriber;
+use crate::features::pubsub::Subscriber;
 use crate::kv::{WatchKv, Error, Invalidations};
 use crate::node::Node;
 use crate::platform::env::Env;
