@@ -185,16 +185,16 @@ pub mod dynamo;
 
 mod features;
 
-#[cfg(feature = "http")]
-#[doc(hidden)]
-pub mod server;
-
 #[cfg(feature = "client")]
 #[doc(hidden)]
 pub mod client;
 
 #[doc(hidden)]
 pub mod node;
+
+#[cfg(feature = "http")]
+#[doc(hidden)]
+pub mod server;
 
 #[cfg(feature = "sim")]
 #[doc(hidden)]

@@ -25,12 +25,15 @@ const FOLDERS: [(&str, &[&str]); 11] = [
         "features",
         &["atomic", "cache", "transactions", "collections", "watch", "pubsub", "feed", "folding", "clients", "usage"],
     ),
-    ("server", &["listener", "http", "redis"]),
     ("client", &["*"]),
     ("node", &["inspect", "*"]),
+    ("server", &["listener", "http", "redis"]),
     ("sim", &["*"]),
     ("cli", &["export_format", "retry", "lab", "backup", "*"]),
 ];
+
+/// The files of `node` that configure and start the listeners, and so come after `server`.
+const ABOVE_SERVER: [&str; 3] = ["node/lifecycle/builder.rs", "node/lifecycle/listeners.rs", "node/unstable.rs"];
 
 /// Folders that use no runtime, clock, randomness or I/O.
 const PURE: [&str; 2] = ["protocol", "datatypes"];
@@ -40,17 +43,16 @@ const FORBIDDEN: &[(&str, &[&str], &str)] = &[
     ("dynamo", &["datatypes"], "the Dynamo core imports no feature"),
     ("platform::transport", &["platform::storage"], "the network and the disk are injected separately"),
     ("platform::metrics", &["platform::env"], "metrics read no clock"),
-    ("server", &["dynamo", "features"], "listeners reach the node only through the traits of kv"),
+    ("server", &["dynamo", "client"], "listeners reach replicas and peers only through the node"),
     ("server::redis", &["server::http"], "client protocols share only the listener"),
     (
         "client",
-        &["platform::metrics", "platform::storage", "platform::transport", "datatypes", "dynamo", "features", "server"],
+        &["platform::metrics", "platform::storage", "platform::transport", "datatypes", "dynamo", "features"],
         "applications link the client, so it uses only the API and the ring",
     ),
     ("node", &["client"], "a node reaches other nodes through peers"),
-    ("node::inspect", &["server"], "views do not depend on a client protocol"),
-    ("sim", &["server", "client"], "simulations call nodes through the traits of kv"),
-    ("cli::lab", &["server", "client"], "simulations call nodes through the traits of kv"),
+    ("sim", &["server", "client"], "simulations call nodes directly"),
+    ("cli::lab", &["server", "client"], "simulations call nodes directly"),
     ("cli::backup", &["server", "sim", "cli::lab"], "backups reach a cluster through the client"),
 ];
 
@@ -191,6 +193,7 @@ fn violations(file: &str, source: &str, whole_file_is_test: bool) -> Vec<String>
         }
         if path[0] == "crate"
             && path.len() > 1
+            && !(path[1] == "server" && ABOVE_SERVER.contains(&file))
             && let Some(reason) = import_problem(&module, &path[1..])
         {
             report(reason.to_owned());
