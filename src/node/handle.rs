@@ -75,7 +75,7 @@ impl Node {
     /// the node [knows that its cluster exists](Builder::cluster_exists) but has reached no member, or refuses to serve.
     pub async fn init(&self) -> Result<InitView, Error> {
         let state = Arc::clone(&self.services().state);
-        super::admin::init::init(&state).await
+        super::admin::overrides::init(&state).await
     }
 
     /// Waits until this node is ready: the members that it can reach consider it up, and its replicas count toward

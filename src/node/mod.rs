@@ -20,7 +20,7 @@ pub mod unstable;
 
 use std::sync::Arc;
 
-pub use self::lifecycle::stop_error::{HandOverError, StopError};
+pub use self::lifecycle::shutdown::{HandOverError, StopError};
 pub use crate::dynamo::cluster::{FleetOptions, OnDataLoss};
 pub use crate::features::cache::CacheOptions;
 pub use crate::features::feed::ChangeLogOptions;

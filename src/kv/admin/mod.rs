@@ -6,14 +6,13 @@ pub(crate) mod archives;
 pub(crate) mod backups;
 mod bucket_settings;
 mod buckets;
-mod clock;
 mod degraded;
 mod drain;
 mod faults;
 mod hints;
-mod init;
 pub mod layouts;
 mod nodes;
+mod overrides;
 mod placement;
 pub(crate) mod plans;
 pub mod progress;
@@ -34,15 +33,14 @@ pub(crate) use bucket_settings::{
     SettingForm, SettingsTable, cache_ttl_required, parse_blind_writes, parse_spec,
 };
 pub use buckets::{BucketList, Precondition, PurgeOptions};
-pub use clock::{ClockConfirmation, ConfirmedClock};
 pub(crate) use degraded::DegradedMember;
 #[cfg(feature = "http")]
 pub(crate) use degraded::WithDegraded;
 pub use drain::DrainView;
 pub use faults::{DiskFault, DiskFaultView, FaultKind, FaultRequest, FaultView, FaultsView};
 pub use hints::{HintTarget, HintsLeft, HintsView, HintsWaited};
-pub use init::InitView;
 pub(crate) use nodes::{LatencyBucket, NodeEntry, NodeReport, NodesView, RequestCounts};
+pub use overrides::{ClockConfirmation, ConfirmedClock, InitView};
 pub use placement::{Overlap, Placement};
 pub use regions::{Reachability, RegionView, RegionsView};
 pub(crate) use repairs::REPAIR_ID;

@@ -2,16 +2,15 @@
 
 #[cfg(feature = "http")]
 pub(super) mod backups;
-mod clock;
 pub(crate) mod diagnostics;
 pub(super) mod faults;
 mod fleet;
 mod health;
 mod hints;
-pub(super) mod init;
 mod labels;
 pub(super) mod layout;
 mod metrics;
+pub(super) mod overrides;
 mod regions;
 pub(super) mod repairs;
 pub(super) mod snapshots;

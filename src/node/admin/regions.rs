@@ -4,19 +4,25 @@ use std::collections::BTreeMap;
 
 use crate::kv::admin::{Reachability, RegionView, RegionsView};
 use crate::kv::wire::date;
+use crate::node::Node;
 use crate::node::state::NodeState;
 use crate::protocol::types::StoreId;
 
-pub(super) fn summarize_regions(node: &NodeState) -> RegionsView {
-    let layout = node.layout_manager.newest();
-    let mut regions: BTreeMap<&str, Vec<StoreId>> = BTreeMap::new();
-    for member in layout.iter().flat_map(|layout| layout.members()) {
-        regions.entry(&member.region).or_default().push(member.store);
+#[doc(hidden)]
+impl Node {
+    /// Returns the reachability, round-trip time and backlog of each region.
+    pub fn regions_view(&self) -> RegionsView {
+        let node = &self.services().state;
+        let layout = node.layout_manager.newest();
+        let mut regions: BTreeMap<&str, Vec<StoreId>> = BTreeMap::new();
+        for member in layout.iter().flat_map(|layout| layout.members()) {
+            regions.entry(&member.region).or_default().push(member.store);
+        }
+        let regions = regions.iter().map(|(name, members)| summarize_region(node, name, members)).collect();
+        let config = &node.config.node;
+        let region = layout.as_ref().and_then(|layout| layout.region_of(node.store()));
+        RegionsView { node: config.name.clone(), region: region.unwrap_or(&config.region).to_owned(), regions }
     }
-    let regions = regions.iter().map(|(name, members)| summarize_region(node, name, members)).collect();
-    let config = &node.config.node;
-    let region = layout.as_ref().and_then(|layout| layout.region_of(node.store()));
-    RegionsView { node: config.name.clone(), region: region.unwrap_or(&config.region).to_owned(), regions }
 }
 
 fn summarize_region(node: &NodeState, name: &str, members: &[StoreId]) -> RegionView {

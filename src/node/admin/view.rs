@@ -6,14 +6,13 @@ use std::time::Duration;
 use super::faults::active_faults;
 use super::health::HealthCheck;
 use super::metrics;
-use super::regions::summarize_regions;
 use super::staleness::summarize_staleness;
 use crate::dynamo::cluster::JoinState;
 use crate::dynamo::replica::TargetHintStats;
 use crate::kv::Error;
 use crate::kv::admin::{
-    ClockConfirmation, ConfirmedClock, DegradedMember, HealthWarning, HintsLeft, InitView, NodeReport,
-    NodesView, Owners, RegionsView, ReplicasView, RingView, StalenessView, Status,
+    DegradedMember, HealthWarning, HintsLeft, NodeReport, NodesView, Owners, ReplicasView, RingView, StalenessView,
+    Status,
 };
 use crate::kv::usage::Effect;
 use crate::node::inspect::build_report;
@@ -79,32 +78,12 @@ impl Node {
         self.services().readiness.gaps()
     }
 
-    /// Lets the node's seeds create a cluster although they are fewer than three, and waits at most `timeout` for it.
-    pub fn init_cluster(&self, timeout: Duration) -> BoxFuture<'_, Result<InitView, Error>> {
-        let state = Arc::clone(&self.services().state);
-        Box::pin(async move { super::init::init_within(&state, timeout).await })
-    }
-
-    /// Vouches for the node's clock, so that it serves requests that involve an expiry without a majority of the members.
-    /// That lasts until the node restarts or its clock steps. Fails if the members that it reaches contradict the clock.
-    pub fn confirm_clock(&self, confirmation: ClockConfirmation) -> Result<ConfirmedClock, Error> {
-        super::clock::confirm(&self.services().state, &confirmation)
-    }
-
     /// Sheds load: if the node would not admit a read or write now, counts the rejection and returns `overloaded` with
     /// a retry delay. Called before parsing, because an overloaded node rejects most requests.
     pub(crate) fn refuse_if_behind(&self, writes: bool) -> Result<(), Error> {
-        let metrics = &self.services().state.metrics;
-        self.services()
-            .state
-            .coordinator
-            .reject_if_overloaded(writes)
-            .inspect_err(|_| if writes { &metrics.writes } else { &metrics.reads }.record_early_rejection())
-    }
-
-    /// Returns the reachability, round-trip time and backlog of each region.
-    pub fn regions_view(&self) -> RegionsView {
-        summarize_regions(&self.services().state)
+        let node = &self.services().state;
+        let counters = if writes { &node.metrics.writes } else { &node.metrics.reads };
+        node.coordinator.reject_if_overloaded(writes).inspect_err(|_| counters.record_early_rejection())
     }
 
     /// Returns the members that this node considers degraded, which may include itself.

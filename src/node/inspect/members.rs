@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::inspector::Inspector;
+use super::Inspector;
 use crate::kv::admin::{Addresses, MemberView};
 use crate::kv::wire::date;
 use crate::protocol::membership::degradation::Cause;

@@ -1,6 +1,6 @@
 //! The owners of a key and of every partition.
 
-use super::inspector::Inspector;
+use super::Inspector;
 use crate::kv::Error;
 use crate::kv::admin::{OlderRing, OwnerView, Owners, PartitionView, RingView};
 use crate::protocol::causality::TokenKeys;

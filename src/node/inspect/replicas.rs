@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::inspector::Inspector;
+use super::Inspector;
 use crate::dynamo::replica::Place;
 use crate::kv::admin::{CopyState, ReplicaCopy, ReplicasView, SiblingPreview};
 use crate::kv::wire::EnvelopeSibling;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::inspector::Inspector;
+use super::Inspector;
 use crate::kv::admin::{
     FaultView, HealthWarning, LatencyBucket, NodeEntry, NodeReport, NodesView, RequestCounts, StalenessView,
 };

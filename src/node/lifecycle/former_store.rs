@@ -11,7 +11,7 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use super::builder::TakenStore;
-use super::stop_error::HandOverError;
+use super::shutdown::HandOverError;
 use crate::dynamo::cluster::JoinState;
 use crate::dynamo::coordinator::foreign::ForeignMergeError;
 use crate::dynamo::replica::{ReplicaError, name_of};

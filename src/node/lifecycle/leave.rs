@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tracing::{debug, info, warn};
 
-use super::stop_error::HandOverError;
+use super::shutdown::HandOverError;
 use super::{drain, stranded_handover};
 use crate::dynamo::cluster::{Evacuation, Fleet, JoinState, LayoutSnapshot};
 use crate::kv::{Error, ErrorCode, ErrorReason};

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use crate::features::cache::CacheOptions;
-use crate::node::{ChangeLogOptions, ConfigError, FleetOptions, ResourceOptions};
+use crate::node::{ChangeLogOptions, Config, ConfigError, FleetOptions, ResourceOptions};
+use crate::platform::security::policy::{InvalidSetting, Policy};
 use crate::platform::security::{AccessOptions, TlsOptions};
 use crate::protocol::pacing::SampleRate;
 use crate::protocol::types::ClusterId;
@@ -65,5 +66,23 @@ impl NodeOptions {
         self.cache
             .read_origin_headers()
             .map_err(|error| ConfigError::new("node.origins.headers_file", error.to_string()))
+    }
+
+    /// Reads and validates the certificate, key, CA and token files.
+    pub(crate) fn load_security(&self, config: &Config) -> Result<Policy, ConfigError> {
+        self.load_policy(config, false)
+    }
+
+    /// Loads the files, and checks that peers would accept the certificate if the node has seeds or other members.
+    pub(super) fn load_policy(&self, config: &Config, has_other_members: bool) -> Result<Policy, ConfigError> {
+        let has_peers = has_other_members || !config.node.seeds.is_empty();
+        let peer_address = has_peers.then_some(config.node.peer_address.as_str());
+        Ok(Policy::load(&self.tls, &self.access, peer_address)?)
+    }
+}
+
+impl From<InvalidSetting> for ConfigError {
+    fn from(invalid: InvalidSetting) -> Self {
+        Self::new(invalid.setting, invalid.problem)
     }
 }

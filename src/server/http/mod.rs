@@ -42,7 +42,6 @@ pub mod openapi;
 mod option_headers;
 mod own_addresses;
 mod params;
-mod plain_schemas;
 mod problem;
 mod range_delete;
 mod replicas;

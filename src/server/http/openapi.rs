@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use super::codes::{self, Code, of};
 use super::fields::{self, FieldSpec};
 use super::route_table::{BodyFormat, Endpoint, Success, Verb};
-use super::{admin, client_table, plain_schemas};
+use super::{admin, client_table};
 use crate::kv::wire::{Envelope, PROBLEM_TYPE, ProblemDocument};
 use crate::kv::{ErrorCode, ErrorReason};
 use crate::server::listener::access::Requirement;
@@ -127,7 +127,7 @@ impl Schemas {
     fn take(mut self) -> Map<String, Value> {
         let mut all = self.requests.take_definitions(true);
         all.extend(self.responses.take_definitions(true));
-        all.values_mut().for_each(plain_schemas::simplify);
+        all.values_mut().for_each(simplify);
         all.extend(code_schemas());
         if let Some(entry) = all.get_mut("ExplainedReplica") {
             entry["properties"]["region"] = json!({"type": "string", "description": "The node's region."});
@@ -300,4 +300,35 @@ fn parameters(endpoint: &Endpoint) -> Vec<Value> {
         |field| json!({"name": field.name, "in": "header", "description": field.description, "schema": field.schema()}),
     );
     in_path.chain(in_query).chain(in_headers).collect()
+}
+
+/// Rewrites a derived schema, and those within it, into an equivalent form that client generators understand.
+fn simplify(schema: &mut Value) {
+    // openapi-python-client rejects a whole document that has the schema `true`.
+    if *schema == true {
+        *schema = json!({});
+    }
+    let Some(keywords) = schema.as_object_mut() else { return };
+    constants_to_enum(keywords);
+
+    for (keyword, value) in keywords {
+        match (keyword.as_str(), value) {
+            ("items" | "additionalProperties", inner) => simplify(inner),
+            ("properties", Value::Object(fields)) => fields.values_mut().for_each(simplify),
+            ("allOf" | "anyOf" | "oneOf" | "prefixItems", Value::Array(forms)) => forms.iter_mut().for_each(simplify),
+            _ => {}
+        }
+    }
+}
+
+/// Replaces a `oneOf` of string constants. A client from openapi-generator finds that every string matches all of them,
+/// and rejects the response.
+fn constants_to_enum(keywords: &mut Map<String, Value>) {
+    let Some(Value::Array(forms)) = keywords.get("oneOf") else { return };
+    let Some(names) = forms.iter().map(|form| form["const"].as_str()).collect::<Option<Vec<_>>>() else { return };
+    let descriptions: Vec<&str> = forms.iter().map(|form| form["description"].as_str().unwrap_or_default()).collect();
+
+    let replacement = [("type", json!("string")), ("enum", json!(names)), ("x-enum-descriptions", json!(descriptions))];
+    keywords.remove("oneOf");
+    keywords.extend(replacement.map(|(keyword, value)| (keyword.to_owned(), value)));
 }

@@ -1,7 +1,17 @@
-//! An operator's confirmation of a node's clock.
+//! The bodies of an operator's requests to create a cluster, and to confirm a node's clock.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+/// The result of a request to create a cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct InitView {
+    /// Name of the responding node.
+    pub node: String,
+    /// Whether the node has just taken part in creating the cluster. Otherwise it belongs to an existing one, or joins it.
+    pub created: bool,
+}
 
 /// A request that a node take its clock for right, although no majority of the members has confirmed it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
