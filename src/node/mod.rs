@@ -25,8 +25,6 @@ pub use crate::dynamo::cluster::{FleetOptions, OnDataLoss};
 pub use crate::features::cache::CacheOptions;
 pub use crate::features::feed::ChangeLogOptions;
 pub use crate::protocol::pacing::{InvalidSampleRate, SampleRate};
-#[cfg(feature = "redis")]
-pub use lifecycle::redis_options::RedisOptions;
 pub(crate) use admin::diagnostics;
 pub(crate) use admin::faults::FaultHost;
 pub use events::NodeEvent;
@@ -35,6 +33,8 @@ pub use lifecycle::builder::Builder;
 pub(crate) use lifecycle::builder::{open_copied_storage, open_scratch_storage};
 pub use lifecycle::config::{ClusterConfig, Config, ConfigError, NodeConfig};
 pub use lifecycle::options::NodeOptions;
+#[cfg(feature = "redis")]
+pub use lifecycle::redis_options::RedisOptions;
 pub(crate) use lifecycle::resources::MemoryShares;
 pub use lifecycle::resources::ResourceOptions;
 pub use lifecycle::startup::StartError;

@@ -187,7 +187,13 @@ fn invalid_layout_requests_are_rejected_without_effect() {
         server.assert_rejected(plans, json!({"leave": ["n33"]}), 400, "bad_parameter", "did you mean n3?").await;
         server.assert_rejected(plans, json!({"leaves": ["n3"]}), 400, "bad_parameter", "unknown field `leaves`").await;
         server
-            .assert_rejected(plans, json!({"labels": {"n0": {"rack": "a"}}}), 400, "bad_parameter", "unknown field `rack`")
+            .assert_rejected(
+                plans,
+                json!({"labels": {"n0": {"rack": "a"}}}),
+                400,
+                "bad_parameter",
+                "unknown field `rack`",
+            )
             .await;
         server.assert_rejected(plans, json!({}), 400, "bad_parameter", "nothing would change").await;
         server.assert_rejected(plans, json!([1]), 400, "bad_parameter", "request body").await;
@@ -196,10 +202,15 @@ fn invalid_layout_requests_are_rejected_without_effect() {
             .await;
         server.assert_rejected("/admin/layout/plans/abc/commit", json!({}), 400, "bad_parameter", "version").await;
         server.assert_rejected("/admin/layout/abort", json!({}), 409, "layout_refused", "nothing to abort").await;
-        server.assert_rejected("/admin/layout/skip", json!({"members": ["n2"]}), 409, "layout_refused", "n2 is up").await;
-        for (verb, path) in
-            [("GET", plans), ("PUT", "/admin/layout/skip"), ("POST", "/admin/layout"), ("DELETE", "/admin/operations/x")]
-        {
+        server
+            .assert_rejected("/admin/layout/skip", json!({"members": ["n2"]}), 409, "layout_refused", "n2 is up")
+            .await;
+        for (verb, path) in [
+            ("GET", plans),
+            ("PUT", "/admin/layout/skip"),
+            ("POST", "/admin/layout"),
+            ("DELETE", "/admin/operations/x"),
+        ] {
             let answer = server.send(verb, path, b"").await;
             assert_eq!((answer.status, answer.problem().as_str()), (405, "method_not_allowed"), "{verb} {path}");
         }
@@ -236,7 +247,13 @@ fn losing_commit_reports_the_winning_layout() {
         server.assert_rejected(&commit, json!({"version": 9}), 400, "bad_parameter", "creates layout 2").await;
         assert_eq!(server.commit(&other, json!({"version": version})).await.status, 202);
         server
-            .assert_rejected(&commit, json!({"version": version}), 409, "layout_conflict", "layout 2 was committed first")
+            .assert_rejected(
+                &commit,
+                json!({"version": version}),
+                409,
+                "layout_conflict",
+                "layout 2 was committed first",
+            )
             .await;
         let late = server.commit(&mine, json!({"version": version})).await.json();
         assert_eq!((&late["layout"], &late["outcome"]), (&json!(2), &json!("not_applied")));
@@ -280,7 +297,9 @@ fn risky_plans_need_explicit_acceptance() {
         assert!(answer["command"].as_str().unwrap().ends_with(" --accept-data-loss"), "{answer}");
         let commit = format!("/admin/layout/plans/{}/commit", answer["id"].as_str().unwrap());
         server.assert_rejected(&commit, json!({"version": 2}), 409, "layout_refused", "may be lost").await;
-        server.assert_rejected(&commit, json!({"version": 2, "force": true}), 409, "layout_refused", "may be lost").await;
+        server
+            .assert_rejected(&commit, json!({"version": 2, "force": true}), 409, "layout_refused", "may be lost")
+            .await;
 
         server.wait_for_candidate().await;
         server.steer_transfers(WorkerCommand::Pause);

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::dynamo::cluster::JoinState;
-use quorate::kv::admin::layouts::{AbortRequest, CommitRequest, PlanRequest, SkipRequest};
 use quorate::kv::admin::TombstonesView;
+use quorate::kv::admin::layouts::{AbortRequest, CommitRequest, PlanRequest, SkipRequest};
 use quorate::kv::admin::{RepairRequest, WorkerCommand};
 use quorate::kv::{ReadOptions, RepairMode, WriteOptions};
 use quorate::platform::env::bugs;

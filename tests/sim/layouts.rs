@@ -5,8 +5,8 @@ use std::future::Future;
 use std::time::Duration;
 
 use quorate::dynamo::cluster::{JoinState, ProposalOutcome, ProposeError};
-use quorate::kv::admin::layouts::{AbortRequest, CommitRequest, PlanRequest, SkipRequest};
 use quorate::kv::admin::WorkerCommand;
+use quorate::kv::admin::layouts::{AbortRequest, CommitRequest, PlanRequest, SkipRequest};
 use quorate::kv::{ErrorCode, Outcome, ReadOptions, WriteOptions};
 use quorate::platform::env::Entropy;
 use quorate::platform::storage::Durability;

@@ -2,8 +2,8 @@
 //! whichever node coordinates.
 
 use quorate::dynamo::replica::WriteBlockReason;
-use quorate::kv::admin::layouts::{AbortRequest, CommitRequest, LabelsRequest, PlanRequest};
 use quorate::kv::admin::WorkerCommand;
+use quorate::kv::admin::layouts::{AbortRequest, CommitRequest, LabelsRequest, PlanRequest};
 use quorate::kv::{Error, ErrorCode, Outcome, WriteAnswer, WriteOptions};
 use quorate::node::Config;
 use quorate::protocol::quorum::Level;
@@ -243,7 +243,7 @@ fn abort_returns_a_moving_node_to_its_region() {
     sim(1, |time| async move {
         let cluster = start_move(time, 1).await;
         let routes_to_moved_node = || {
-            let table = cluster.node(1).unwrap().routing().unwrap().routing_table().unwrap();
+            let table = cluster.node(1).unwrap().routing_table().unwrap();
             table.members.iter().any(|member| member.name == format!("n{MOVED}"))
         };
         assert!(!routes_to_moved_node(), "the clients of eu must not use a node that counts in us");

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::subscription::{Published, Subscriber, Topic, TopicKind};
 use crate::datatypes::redis::{glob_matches, search_cost};
 use crate::kv::Error;
-use super::subscription::{Published, Subscriber, Topic, TopicKind};
 use crate::protocol::types::Mono;
 
 /// Maximum memory of the subscriptions.

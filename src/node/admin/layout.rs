@@ -11,6 +11,7 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use crate::dynamo::cluster::{JoinState, LayoutManager, LayoutSnapshot, ProposalOutcome, ProposeError, prepare_layout};
+use crate::kv::admin::ChangeView;
 use crate::kv::admin::layouts::{
     AbortRequest, CommitRequest, ForceRequest, LayoutChangeStarted, LayoutSummary, LayoutView, OperationView,
     PlanRequest, PlanView, SkipRequest,
@@ -20,7 +21,6 @@ use crate::kv::admin::plans::{
     summary, undecided,
 };
 use crate::kv::admin::progress::{LocalObservations, layout_view, operation_stage, operation_view};
-use crate::kv::admin::ChangeView;
 use crate::kv::wire::date;
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome};
 use crate::node::Node;

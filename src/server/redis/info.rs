@@ -11,8 +11,8 @@ use super::session::{Session, keyword};
 use crate::datatypes::redis::{
     Access, Command, CommandError, KeyPositions, Reply, Scope, all_commands, find, glob_matches, parse_integer,
 };
-use crate::kv::keyspace::{KeyCount, KeyspaceKind};
 use crate::features::pubsub::TopicKind;
+use crate::kv::keyspace::{KeyCount, KeyspaceKind};
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Bucket, Wall};
 

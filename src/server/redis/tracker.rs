@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::clients::Client;
 use super::mailbox::Push;
 use crate::features::pubsub::Subscriber;
-use crate::kv::{WatchKv, Error, Invalidations};
+use crate::kv::{Error, Invalidations, WatchKv};
 use crate::node::Node;
 use crate::platform::env::Env;
 use crate::platform::security::tokens::{Right, Tokens};

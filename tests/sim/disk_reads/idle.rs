@@ -3,8 +3,8 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use quorate::kv::admin::layouts::PlanRequest;
 use quorate::kv::admin::WorkerCommand;
+use quorate::kv::admin::layouts::PlanRequest;
 use quorate::node::unstable::{count_pages, redis_port};
 use quorate::options::WriteOptions;
 use quorate::sim::cluster::Setup;
