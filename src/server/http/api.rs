@@ -167,6 +167,7 @@ impl Api {
             Ok(response) => response,
             Err(problem) => problem.into_response(&id, &self.env.entropy),
         };
+
         let headers = response.headers_mut();
         if let Ok(id) = HeaderValue::from_maybe_shared(Bytes::from(id)) {
             headers.insert(headers::REQUEST_ID, id);
@@ -175,12 +176,14 @@ impl Api {
             explain::finish(self, headers, start.at);
         }
         discovery::report_degradation(self, headers);
+
         headers.insert(header::CACHE_CONTROL, const { HeaderValue::from_static("no-store") });
         // A stored value can be HTML or SVG, which must not run scripts or submit forms with this node's origin.
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") });
         headers
             .insert(header::CONTENT_SECURITY_POLICY, const { HeaderValue::from_static("sandbox; default-src 'none'") });
         browsers::forbid_embedding(headers);
+
         let method = method.as_str();
         let status = response.status().as_u16();
         if start.waits {

@@ -26,6 +26,7 @@ pub(super) async fn condition(
     let is_cache = || api.node.is_ready_cache(&id.bucket);
     let is_atomic = || is_linearizable(api, &id.bucket) || is_cache();
     let [required, excluded] = [header::IF_MATCH, header::IF_NONE_MATCH].map(|name| EntityTags::of(headers, &name));
+
     let by_time = [header::IF_MODIFIED_SINCE, header::IF_UNMODIFIED_SINCE, header::IF_RANGE];
     // The other two apply only to reads.
     let is_binding = |name: &HeaderName| (name == header::IF_UNMODIFIED_SINCE && required.is_none()) || !is_atomic();
@@ -37,6 +38,7 @@ pub(super) async fn condition(
         let detail = "a request with Quorate-Lease cannot have a condition; remove If-Match and If-None-Match";
         return Err(Problem::new(codes::PRECONDITION_NEEDS_CAS, detail));
     }
+
     match (&required, &excluded) {
         (None, None) => return Ok(None),
         (Some(EntityTags::Any), None) => return Ok(Some(Condition::Exists)),
@@ -52,6 +54,8 @@ pub(super) async fn condition(
         }
         _ => caller.require(Right::Read, &id.bucket)?,
     }
+
+    // A write carries only one simple condition, so the current tag decides which one stands for the headers.
     let timeout = api.limits_of(&id.bucket).timeout;
     let floor = (!is_cache()).then(FloorToken::latest);
     let read = Box::pin(api.kv.get(id.clone(), ReadOptions { timeout, floor, ..ReadOptions::default() })).await?;

@@ -140,6 +140,7 @@ pub(super) async fn read_bounded<'a>(
         }
         return Ok(None);
     }
+
     // Created lazily, so a body that has already arrived needs no timer.
     let body_time = api.limits.get().body_time;
     let deadline = async { api.env.clock.sleep(body_time).await };
@@ -151,6 +152,7 @@ pub(super) async fn read_bounded<'a>(
             return Err(Problem::new(codes::BODY_TIMEOUT, detail));
         }
     };
+
     match ended? {
         ReadOutcome::Complete(whole) => Ok(Some(whole)),
         ReadOutcome::TooLong => {
@@ -226,6 +228,8 @@ async fn collect<'a>(api: &'a Api, limit: usize, body: &mut Body) -> Result<Read
         if !reservation.grow(data.len(), api.limits.get().max_bodies) {
             return Ok(ReadOutcome::OverBudget);
         }
+
+        // A body of one frame is not copied.
         if first.is_empty() && more.is_empty() {
             first = data;
         } else {

@@ -104,21 +104,25 @@ pub(super) async fn changes(call: Call<'_>) -> Result<Reply, Problem> {
     options.trace = call.begun.trace(&parts.headers);
     let begun = call.begun;
     drop(call);
+
     // A browser reconnects with the original URL, so this takes precedence.
     if let Some(id) = header_text(&parts.headers, "last-event-id")?.filter(|id| !id.is_empty()) {
         options.cursor = Some(ChangeCursor::new(id));
     }
+
     let Some(format) = Format::of(&parts.headers) else {
         let options = options.with_wait(wait.unwrap_or_default());
         let (page, _reservation) = fetch_page(api, parts, &bucket, &options).await?;
         return super::explain::json(api, begun, &ChangePageDocument::new(&bucket, &page));
     };
+
     let slot = StreamSlot::acquire(api)?;
     // Fetched before the response starts, so that a bad request gets its status.
     let (first, _reservation) = fetch_page(api, parts, &bucket, &options).await?;
     let mut response = typed_response(Bytes::new(), format.media_type());
     // Tells nginx not to hold the stream back.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+
     if parts.method != Method::HEAD {
         let request = parts.clone();
         let last_change = api.env.clock.now();

@@ -52,6 +52,7 @@ impl Console {
         if let Some(origin) = AllowedOrigin::of_console(&parts.headers, self.needs_token()) {
             parts.extensions.insert(origin);
         }
+
         let path = parts.uri.path();
         let is_file = path == "/console" || path.starts_with("/console/");
         let is_data = path.starts_with("/v1/");
@@ -59,6 +60,7 @@ impl Console {
         if !is_file && !is_data && relayed.is_none() {
             return Dispatch::AdminApi(Request::from_parts(parts, body));
         }
+
         if is_file {
             let start = self.api.start_request();
             let answer = self.serve_file(&parts, remote);
@@ -66,6 +68,7 @@ impl Console {
             files::add_policy(response.headers_mut(), reach::direct_address(self, &parts.headers).as_deref());
             return Dispatch::Answered(response);
         }
+
         let checked = self.admit(&parts, remote).and_then(|()| match relayed {
             Some((name, _)) => relay::destination(self, name, &parts.headers),
             None => Ok(None),

@@ -93,6 +93,7 @@ impl Future for HeadWait {
         if let Some(again) = extended_deadline.take() {
             this.deadline = this.deadline.max(again);
         }
+
         let began = this.began.take();
         if let (Some(kept), Some(began)) = (&*kept, began)
             && (began..=this.deadline).contains(&kept.until)
@@ -101,6 +102,7 @@ impl Future for HeadWait {
             // The running timer will wake this task before the deadline, and is reset then.
             return Poll::Pending;
         }
+
         let timer = TokioTimer::new();
         let kept = kept.get_or_insert_with(|| ReusedSleep {
             until: this.deadline,
@@ -112,6 +114,7 @@ impl Future for HeadWait {
             timer.reset(&mut kept.sleep, this.deadline);
         }
         kept.waker.clone_from(cx.waker());
+
         loop {
             ready!(kept.sleep.as_mut().poll(cx));
             if kept.until >= this.deadline {

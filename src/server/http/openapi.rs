@@ -76,6 +76,7 @@ fn document(title: &str, description: &str, table: &[Endpoint], scheme: &str) ->
             path.insert("head".to_owned(), operation);
         }
     }
+
     let bearer = json!({scheme: {"type": "http", "scheme": "bearer"}});
     let components = json!({"schemas": schemas.take(), "securitySchemes": bearer});
     let whole = json!({
@@ -154,6 +155,7 @@ impl Schemas {
         for answer in endpoint.answers {
             responses.insert(answer.status.to_string(), self.success_response(answer, endpoint));
         }
+
         let mut problems: BTreeMap<u16, Vec<Code>> = BTreeMap::new();
         let unauthorized = [of(ErrorCode::Unauthorized), codes::FORBIDDEN];
         let own = endpoint.problems.iter().copied().flatten();
@@ -168,6 +170,7 @@ impl Schemas {
         responses.extend(
             problems.into_iter().map(|(status, codes)| (status.to_string(), self.error_response(status, &codes))),
         );
+
         let mut operation = json!({
             "operationId": endpoint.id,
             "summary": endpoint.description,
@@ -202,6 +205,7 @@ impl Schemas {
             });
             response["content"] = content.collect::<Map<_, _>>().into();
         }
+
         // Keep only links whose path parameters exist in this request's path.
         let known = |(_, from): &(&str, &str)| {
             from.strip_prefix("$request.path.").is_none_or(|name| path.contains(&format!("{name}}}")))
@@ -234,10 +238,12 @@ impl Schemas {
             narrowed["if"] = json!({"properties": {"code": {"const": codes::SIBLINGS.name}}});
             narrowed["then"] = json!(envelope);
         }
+
         // Every problem has a code, so this means the same as `allOf`. From that, generators would make a type for each
         // response, or none.
         let mut schema = json!(self.responses.subschema_for::<ProblemDocument>());
         schema["dependentSchemas"] = json!({"code": narrowed});
+
         let own =
             fields::ERROR_RESPONSE_HEADERS.iter().filter(|(candidate, _)| *candidate == status).map(|(_, field)| field);
         // These two errors carry the same object headers as a successful read.
@@ -283,6 +289,7 @@ fn parameters(endpoint: &Endpoint) -> Vec<Value> {
         }
         json!({"name": name, "in": "path", "required": true, "description": description, "schema": schema, "example": example})
     });
+
     let in_query = endpoint.parameters.iter().filter(|name| !(has_key && **name == "key_b64"));
     let in_query = in_query.filter_map(|name| fields::parameter(name)).map(|field| {
         let mut entry =
@@ -296,6 +303,7 @@ fn parameters(endpoint: &Endpoint) -> Vec<Value> {
         }
         entry
     });
+
     let in_headers = endpoint.headers.iter().map(
         |field| json!({"name": field.name, "in": "header", "description": field.description, "schema": field.schema()}),
     );

@@ -53,6 +53,7 @@ impl Problem {
         if error.is_origin_failure() {
             return Self::new(codes::ORIGIN_FAILED, error.detail);
         }
+
         let reason = error.reason();
         let own_code = match reason {
             Some(ErrorReason::NotLinearizable) => Some(codes::PRECONDITION_NEEDS_CAS),
@@ -73,6 +74,7 @@ impl Problem {
             }
             return problem;
         }
+
         let Code { status, title, .. } = codes::of(error.code);
         let retry = match (error.outcome, error.code) {
             _ if reason == Some(ErrorReason::RetryTooOld) => None,
@@ -235,6 +237,7 @@ impl Overloaded<'_> {
         let _ = write!(body, r#""retry":"later","retry_after_ms":{retry_after_ms},"detail":"#);
         let _ = serde_json::to_writer(&mut body, detail);
         body.push(b'}');
+
         let mut text = Vec::with_capacity(HEAD + body.len());
         let _ = write!(
             text,

@@ -283,10 +283,12 @@ impl RouteTable {
         } else {
             Caller::authenticate(&self.api, parts, remote, self.token.as_ref())?
         };
+
         let path = path.ok_or_else(Problem::unrouted)?;
         let mut for_method = endpoints().filter(|endpoint| endpoint.method.matches(&parts.method));
         let taken = for_method.find_map(|endpoint| Some((endpoint, endpoint.serve?)));
         let (endpoint, serve) = taken.ok_or_else(|| Problem::method_not_allowed(&allow_header(endpoints())))?;
+
         // Health probes and metric scrapers may add arbitrary query parameters. None of these routes has more than one.
         let is_probe = matches!(path, "/livez" | "/readyz" | "/metrics");
         let is_known = |pair: &&str| pair.split('=').next().is_some_and(|name| endpoint.parameters.contains(&name));
@@ -299,6 +301,7 @@ impl RouteTable {
         if query.explain()? && endpoint.id != "batch" {
             super::explain::start(start);
         }
+
         let begun = *start;
         let call = Call { api: &self.api, parts, caller: &caller, query, body, begun, openapi: self.openapi, path };
         caller.authorize(endpoint.requirement(), || call.bucket())?;

@@ -153,6 +153,7 @@ impl Routes {
             ControlFlow::Break(refusal) => return refusal,
         };
         mark_if_truncated(connection, &mut request);
+
         let may_embed = self
             .objects
             .as_ref()
@@ -162,6 +163,7 @@ impl Routes {
         if let Some(origin) = &origin {
             request.extensions_mut().insert(origin.clone());
         }
+
         let may_write = self.serves_objects() && !request.method().is_safe();
         let is_batch = may_write && request.uri().path() == "/v1/batch";
         let mut response = match (&self.objects, &self.index) {
@@ -183,6 +185,7 @@ impl Routes {
                 answer.map(Either::Right)
             }
         };
+
         // A batch succeeds even if it refuses its operations.
         if is_batch || may_write && !response.status().is_success() {
             self.own_addresses(connection.local).add_to(response.headers_mut());

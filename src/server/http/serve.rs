@@ -91,6 +91,7 @@ impl Protocol for Http {
         let io = HangUpDetector::new(io, Arc::clone(&connection));
         let mut io =
             Shed::new(io, Arc::clone(&connection), Arc::clone(&routes), Arc::clone(&self.env.clock), heads.clone());
+
         let mut http = http1::Builder::new();
         // A client may close its sending side and still await the response, as `nc -N` does, unless it waits.
         http.half_close(true);
@@ -99,6 +100,7 @@ impl Protocol for Http {
         // `pipeline_flush` is left off: hyper would not flush its own 400 and 431 responses while the rejected input is
         // still buffered.
         http.header_read_timeout(limits.head_time).max_buf_size(limits.max_head).timer(heads);
+
         async move {
             // Borrowed, so that requests do not contend on a reference count shared by all connections.
             let routes = &*routes;
@@ -150,6 +152,7 @@ where
         }
         http.as_mut().poll(cx).map_ok(|()| Ending::Closed)
     });
+
     // Disconnects and malformed requests are client errors, so log them at debug level only.
     ended.await.unwrap_or_else(|error| {
         tracing::debug!(%error, "client connection ended with an error");

@@ -140,6 +140,7 @@ impl<Io> Shed<Io> {
         if self.line == RequestLineState::Read(answers) || self.connection.is_busy() {
             return;
         }
+
         let mut rest = bytes.iter();
         if self.line != RequestLineState::Target {
             let mut method = self.line == RequestLineState::Method;
@@ -152,6 +153,7 @@ impl<Io> Shed<Io> {
                 return;
             }
         }
+
         let rest = rest.as_slice();
         self.line = match memchr::memchr3(b'#', b' ', b'\n', rest) {
             None => RequestLineState::Target,
@@ -287,6 +289,7 @@ impl<'a> Head<'a> {
         let mut headers = [const { MaybeUninit::uninit() }; MAX_HEADERS];
         let mut request = Request::new(&mut []);
         let Ok(Status::Complete(length)) = request.parse_with_uninit_headers(bytes, &mut headers) else { return None };
+
         let mut body = None;
         for header in request.headers.iter() {
             let has_name = |name: &str| header.name.eq_ignore_ascii_case(name);
@@ -303,6 +306,7 @@ impl<'a> Head<'a> {
                 return None;
             }
         }
+
         let method = request.method?;
         let target = request.path?;
         let length = (length as u64).checked_add(body.unwrap_or(0))?;

@@ -18,6 +18,7 @@ pub(super) async fn transaction(call: Call<'_>) -> Result<Reply, Problem> {
     let options = query.batch_options(&api.limits_of(&bucket))?;
     let idempotency_key = idempotency_key(&parts.headers)?;
     let retry_age = retry_age(&parts.headers)?;
+
     let bytes = body::read_bounded(api, &parts.headers, std::mem::take(body), MAX_TRANSACTION_BYTES).await?;
     let too_large = format!("a transaction's body must be at most {} MiB; split it", MAX_TRANSACTION_BYTES >> 20);
     let (bytes, _guard) = bytes.ok_or_else(|| Error::refused(ErrorCode::ValueTooLarge, too_large))?;
@@ -30,6 +31,7 @@ pub(super) async fn transaction(call: Call<'_>) -> Result<Reply, Problem> {
         trace: begun.trace(&parts.headers),
         ..TransactionDocument::parse(bucket, &bytes)?
     };
+
     let has = |wanted: fn(&KeyOperation) -> bool| request.operations.iter().any(|(_, operation)| wanted(operation));
     let gets = has(|own| *own == KeyOperation::Get);
     let writes = has(|own| *own != KeyOperation::Get);
@@ -40,6 +42,7 @@ pub(super) async fn transaction(call: Call<'_>) -> Result<Reply, Problem> {
     if gets || !writes || !request.conditions.is_empty() || has(|own| matches!(own, KeyOperation::Increment(..))) {
         caller.require(Right::Read, &request.bucket)?;
     }
+
     for (_, operation) in &request.operations {
         if let Some(value) = operation.value() {
             check_header_safe(value)?;

@@ -114,6 +114,7 @@ pub(crate) async fn accept_loop(
             () = shutdown.cancelled() => break,
             accepted = listener.accept() => accepted,
         };
+
         let local = listener.local_address(&io);
         let limits = limits.get();
         let Some(mut connection) = connections.open(limits.max_connections) else {
@@ -125,6 +126,7 @@ pub(crate) async fn accept_loop(
             }
             continue;
         };
+
         metrics.http.connections.inc();
         connection.remote = remote;
         connection.local = local;
@@ -138,6 +140,7 @@ pub(crate) async fn accept_loop(
             metrics.http.connections.dec();
         });
     }
+
     drop(listener);
     connections.signal_all(CloseSignal::Finish);
     tracker.close();

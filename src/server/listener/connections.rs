@@ -109,6 +109,7 @@ impl Connections {
                 longest.send_signal(CloseSignal::Close);
             }
         }
+
         registry.last += 1;
         let number = registry.last;
         let state = Arc::new(State {
@@ -118,6 +119,7 @@ impl Connections {
             waker: AtomicWaker::new(),
         });
         registry.open.insert(number, Arc::clone(&state));
+
         Some(Connection {
             remote: None,
             local: None,

@@ -77,17 +77,20 @@ impl ResponseBudget {
         let began = self.env.clock.now();
         let mut left = timeout;
         let mut continuation = None;
+
         loop {
             if !reservation.try_grow(expected) {
                 // Boxed to keep the future small when no wait is needed.
                 Box::pin(reservation.wait_until(expected, began + timeout / 2)).await?;
                 left = timeout.saturating_sub(self.env.clock.now().since(began)).max(timeout / 4);
             }
+
             let result = read(left).await?;
             expected = size(&result);
             if reservation.try_grow(expected) {
                 return Ok((result, reservation));
             }
+
             // A request must hold no memory while it waits for more.
             reservation = self.reservation();
             continuation.get_or_insert_with(Continuation::begin);

@@ -71,6 +71,7 @@ impl Body for ProgramBody<'_, '_> {
         if has_changed {
             return Err(Rejection::ConditionFailed);
         }
+
         let output = self.bound.run(view, &mut last.findings, |view, id| {
             // A later `EXEC` will check these keys.
             if let Some((watched, version)) = self.database.watched.as_deref().zip(view.known_version(id)) {
@@ -81,6 +82,7 @@ impl Body for ProgramBody<'_, '_> {
             view.discard_writes();
             return Err(Rejection::ConditionFailed);
         }
+
         if !last.findings.requests.messages.is_empty() {
             last.refusal = authorize_script_message(self.database.server, self.database.client).err();
         }
@@ -132,6 +134,7 @@ pub(super) async fn run_unobserved(
             }
             return Ok((split(output, program)?, expiries));
         }
+
         if listings.len() + requests.patterns.len() > MAX_PATTERNS {
             break;
         }
@@ -165,6 +168,7 @@ async fn transact(
     let tree_seed = if database.can_have_pages() { Some(database.server.env.entropy.u128()) } else { None };
     let max_value = database.limits.max_value as u64;
     let default_ttl = database.default_ttl();
+
     let run = |room: usize| async move {
         let mut retries = 0;
         loop {
@@ -181,6 +185,7 @@ async fn transact(
             let running =
                 database.server.node.run_transaction(bucket, &body, database.write_timeout(), database.limits.timeout);
             let output = running.await.map_err(failure_of)?;
+
             let backlogs = std::mem::take(&mut lock(last_run).findings.backlogs);
             if !database.flush_backlogs(backlogs, program, &output, retries).await {
                 return output.map_err(|rejection| match rejection {
@@ -193,6 +198,7 @@ async fn transact(
             retries += 1;
         }
     };
+
     let output = database.held.run(Repeatable::WithoutRoom, database.server.timeout, run).await?;
     Ok((output, std::mem::take(&mut lock(last_run))))
 }

@@ -138,6 +138,7 @@ impl Session<'_> {
                 "a blocking command can have at most {MAX_KEYS} keys and {SMALL_BODY_BYTES} bytes"
             )));
         }
+
         let database = self.database().await?;
         let began = self.server.env.clock.now();
         database.check_supports(&call)?;
@@ -149,16 +150,19 @@ impl Session<'_> {
                 probe.command.last_mut().into_iter().for_each(|last| last.clone_from(id));
             }
         }
+
         let mut failing_since = None;
         if let Some(reply) = run_once(self, &call, &mut failing_since).await? {
             return Ok(Some(reply));
         }
+
         let counted = if wait.probes.len() > FEW_KEYS { wait.probes.len() as u32 } else { 0 };
         let keys = Arc::clone(&self.server.lines.awaited_keys).try_acquire_many_owned(counted).map_err(|_| {
             Failure::Declined(format!(
                 "blocking commands with over {FEW_KEYS} keys can wait for {MAX_AWAITED_KEYS} keys on one node"
             ))
         })?;
+
         let (unblock, unblocked) = oneshot::channel();
         let gauge = self.server.metrics.redis.waiters.clone();
         self.client.details().unblock = Some(unblock);
@@ -238,6 +242,7 @@ impl Waiter {
                 Err(_) => Woken::Ready(None),
             };
         }
+
         let reads = Semaphore::new(MAX_PROBES);
         let expired = async {
             match deadline {
@@ -281,6 +286,7 @@ async fn until_ready<'a>(
     if place.take_permit() {
         return Ok(place);
     }
+
     let id = ObjectId::new(session.bucket().clone(), Key::new(probe.key.clone())?);
     let mut signal = server.watches.listen(&id).map_err(Failure::of_read)?;
     let mut without_line = LineState::default();
@@ -290,6 +296,7 @@ async fn until_ready<'a>(
     if injects(Bug::WaiterSkipsFirstProbe) {
         signal.changed().await;
     }
+
     loop {
         let permit = reads.acquire().await;
         let began = server.env.clock.now();
@@ -301,6 +308,7 @@ async fn until_ready<'a>(
         if injects(Bug::WaiterIgnoresChangeDuringProbe) {
             signal.clear();
         }
+
         let state = place.turn.as_deref_mut().unwrap_or(&mut without_line);
         match check_try(server, output, began, &mut state.failing_since)?.map(|output| probe.supply(&output)) {
             Some(0) => {}

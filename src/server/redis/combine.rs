@@ -128,6 +128,7 @@ pub(super) async fn run(database: &Database<'_>, program: &Program) -> Result<Ve
     let (share, mut shared) = oneshot::channel();
     let secret = database.client.details().secret.clone();
     let place = server.combiner.join(database.bucket, Member { program: Arc::new(program.clone()), secret, share });
+
     let share = tokio::select! {
         biased;
         share = &mut shared => share,
@@ -139,6 +140,7 @@ pub(super) async fn run(database: &Database<'_>, program: &Program) -> Result<Ve
             shared.await
         }
     };
+
     let stopped = |_| Failure::Unknown("the connection that ran the transaction was closed".into());
     let Some(result) = share.map_err(stopped)? else {
         drop(place);

@@ -94,6 +94,7 @@ impl<Io: Stream> Served<'_, Io> {
                 },
             }
         };
+
         session.held.clear();
         session.has_served = false;
         session.burst.add_write(&result);
@@ -117,6 +118,7 @@ impl<Io: Stream> Served<'_, Io> {
         let mut hits = LocalHits::default();
         session.has_served &= std::mem::take(&mut session.was_delayed);
         presence.set_backlog(input.len());
+
         let ended = loop {
             if !output.has_capacity() {
                 break Ok(InputState::Blocked);
@@ -130,6 +132,7 @@ impl<Io: Stream> Served<'_, Io> {
             if frame.words().len() == 0 {
                 continue;
             }
+
             commands += 1;
             if session.server.redeliver_pops {
                 Box::pin(session.confirm_pop()).await;
@@ -141,6 +144,7 @@ impl<Io: Stream> Served<'_, Io> {
                 session.last_command = "get";
                 continue;
             }
+
             hits.flush(session);
             // Boxed, so that an idle connection and a cache hit need no memory for the other commands.
             presence.watch(io, &mut ahead, Box::pin(receive(session, &frame, &mut pipeline, output))).await;
@@ -156,6 +160,7 @@ impl<Io: Stream> Served<'_, Io> {
             }
             limits = limits_of(session);
         };
+
         hits.flush(session);
         if !pipeline.is_empty() {
             presence.watch(io, &mut ahead, Box::pin(pipeline.run(session, output))).await;

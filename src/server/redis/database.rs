@@ -413,6 +413,7 @@ impl Database<'_> {
         let timeout = self.write_timeout();
         let is_full =
             *output == Err(Rejection::ValueTooLarge) && retries < Backlog::RETRIES && self.elements_fit(program);
+
         let mut has_room = false;
         let clock = &self.server.env.clock;
         let until = clock.now() + timeout / 2;
@@ -443,6 +444,7 @@ impl Database<'_> {
             if watched.is_some_and(|watched| watched.has_changed_to(snapshot.version)) {
                 return Err(Failure::WatchedKeyChanged);
             }
+
             let entry = snapshot.entry.as_ref();
             let time = self.server.node.cluster_time();
             let shows_expiry = exact && !self.kind.is_cache() && entry.is_some_and(|entry| entry.expires_at.is_some());
@@ -452,6 +454,7 @@ impl Database<'_> {
                 time.estimate()
             };
             *found.lock() = entry.map(|entry| entry.expires_at);
+
             let mut output = Ok(Bytes::new());
             let is_heavy = program.is_heavy(entry);
             let mut evaluate = |pages: &Pages| output = program.read(entry, snapshot.version, now, pages);
@@ -464,6 +467,7 @@ impl Database<'_> {
             }
             output.map_err(|rejection| self.failure_of(rejection))
         };
+
         let output = self.held.run(Repeatable::Always, self.server.timeout, run).await?;
         Ok((output, *found.lock()))
     }
@@ -552,6 +556,7 @@ impl Database<'_> {
         let reports = matches!(call.command.name, "del" | "unlink") && self.kind != KeyspaceKind::OriginCache;
         let before = if reports { Some(self.read_plain(&id, read_timeout).await) } else { None };
         let before = before.transpose().map_err(Failure::of_read)?;
+
         // Run on a placeholder, so that any delete is sent: a weak read may have missed the value.
         let ran = Program::single(call.args, self.protocol, 0).run(
             Some(&Entry::default()),
@@ -560,6 +565,7 @@ impl Database<'_> {
         );
         let (change, output) = ran.map_err(|rejection| self.failure_of(rejection))?;
         check_expiry(&change, now)?;
+
         let request = match change {
             Change::Keep => return Ok(Reply::Encoded(output)),
             Change::Delete | Change::Invalidate => WriteRequest::delete(id),

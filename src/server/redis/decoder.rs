@@ -115,6 +115,7 @@ impl Decoder {
             }
             self.parsed = length;
         }
+
         while self.arguments.len() < self.expected {
             let rest = &input[self.parsed..];
             match rest.first() {
@@ -122,6 +123,7 @@ impl Decoder {
                 Some(&other) => return Err(ProtocolError::ExpectedBulk(other)),
                 None => return Ok(false),
             }
+
             let Some((size, length)) = header(rest, ProtocolError::InvalidBulkLength)? else { return Ok(false) };
             let size = usize::try_from(size).map_err(|_| ProtocolError::InvalidBulkLength)?;
             let start = self.parsed + length;
@@ -129,6 +131,7 @@ impl Decoder {
             if end > limits.bytes {
                 return Err(ProtocolError::TooLarge(limits.bytes));
             }
+
             match input.get(end..end + 2) {
                 Some(b"\r\n") => {}
                 Some(_) => return Err(ProtocolError::MissingLineEnd),

@@ -34,6 +34,8 @@ impl Session<'_> {
         if args.len() > 1 || args.iter().any(|mode| !matches!(keyword(mode).as_str(), "sync" | "async")) {
             return Err(Failure::SYNTAX);
         }
+
+        // Check every database first, so that a refusal flushes none.
         let mut databases = Vec::new();
         let mut unconfigured = Vec::new();
         for number in numbers {
@@ -46,6 +48,7 @@ impl Session<'_> {
         }
         try_join_all(databases.iter().map(Database::check_unprotected)).await?;
         try_join_all(unconfigured.into_iter().map(|number| self.check_unused(name, number))).await?;
+
         for (flushed, database) in databases.iter().enumerate() {
             match self.manage(name, database.bucket, database.flush()).await {
                 Ok(()) => {}

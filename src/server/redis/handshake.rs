@@ -19,6 +19,7 @@ impl Session<'_> {
             Some(Some(_)) => return Err(Failure::ProtocolVersion),
             Some(None) => return Err(Failure::invalid("Protocol version is not an integer or out of range")),
         };
+
         let mut options = args.get(1..).unwrap_or_default();
         let mut name = None;
         while let [option, rest @ ..] = options {
@@ -31,6 +32,7 @@ impl Session<'_> {
                 _ => return Err(Failure::invalid("Syntax error in HELLO option")),
             };
         }
+
         self.caller("hello", self.bucket())?;
         name.map(|name| self.set_name(name)).transpose()?;
         self.protocol = protocol;

@@ -56,6 +56,7 @@ impl<'a> HeldReplies<'a> {
             if lacking.is_none() && self.try_reserve(more).await {
                 return Ok(output);
             }
+
             drop(output);
             // The value may have grown by the next run.
             let more = more + if reserved == 0 { 0 } else { reserved / 2 };

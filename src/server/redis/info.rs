@@ -216,6 +216,7 @@ fn describe(command: &Command) -> Reply {
         )
         .then_some("movablekeys"),
     );
+
     let (first, last, step) = match command.scope {
         Scope::Key | Scope::Across(KeyPositions::First | KeyPositions::Counted(1)) => (1, 1, 1),
         Scope::Across(KeyPositions::Second) => (2, 2, 1),
@@ -225,6 +226,7 @@ fn describe(command: &Command) -> Reply {
         Scope::Keys { step } | Scope::Across(KeyPositions::Every(step)) => (1, -1, step),
         _ => (0, 0, 0),
     };
+
     let mut fields = vec![Reply::bulk(command.name), Reply::Integer(command.arity.into())];
     fields.push(Reply::Set(flags.map(Reply::status).collect()));
     fields.extend([Reply::Integer(first), Reply::Integer(last), Reply::count(step)]);

@@ -55,15 +55,18 @@ impl<'a> Session<'a> {
         if !meter.may_refuse(&client) || self.transaction.queues(call) {
             return Ok(());
         }
+
         let strongest =
             self.describe_all(call).max_by_key(|request| (request.bucket == *self.bucket(), request.effect));
         let Some(request) = strongest else { return Ok(()) };
+
         // A blocking command of a client that has left must take no element.
         let is_blocking = Wait::of(call.command, &call.args).is_some();
         let grace = if is_blocking { Duration::ZERO } else { LEAVE_GRACE };
         let timeout = outage::until_abandoned(self.server, self.client, grace);
         let admitted =
             Box::pin(meter.admit_or_wait(&client, &request, queue, timeout)).await.map_err(Failure::of_limit)?;
+
         self.was_delayed = admitted == Admitted::AfterWait;
         if self.was_delayed && self.client.presence.has_left() {
             return Err(Failure::TryAgain("the client left while its command waited for a max_rate".into()));

@@ -94,11 +94,13 @@ pub(super) async fn retry<T, F: Future<Output = Result<T, Failure>>>(
     let began = env.clock.now();
     let mut elapsed = Duration::ZERO;
     let mut retries = 0;
+
     loop {
         let cause = match run_attempt(retries > 0, attempt(elapsed)).await {
             Err(Failure::TryAgain(cause)) => cause,
             result => return result,
         };
+
         let delay = env.backoff(BACKOFF, retries);
         elapsed = env.clock.now().since(began) + delay;
         if elapsed >= time || server.node.is_draining() {

@@ -116,6 +116,7 @@ impl<'a> Output<'a> {
             Ok(0) => Poll::Ready(Err(ErrorKind::WriteZero.into())),
             result => Poll::Ready(result),
         };
+
         while let Some((chunk, _)) = self.chunks.front_mut() {
             let written = ready!(write(chunk))?;
             chunk.advance(written);
@@ -123,10 +124,12 @@ impl<'a> Output<'a> {
             self.chunks.pop_front_if(|(chunk, _)| chunk.is_empty());
         }
         self.is_over_budget = false;
+
         while !self.buffer.is_empty() {
             let written = ready!(write(&self.buffer))?;
             self.buffer.drain(..written);
         }
+
         if self.needs_flush {
             ready!(io.poll_flush(cx))?;
             self.needs_flush = false;

@@ -104,6 +104,7 @@ impl Server {
         let subcommand = keyword(&args[0]);
         let args = &args[1..];
         args.iter().try_for_each(|name| CommandError::check_message(name, b""))?;
+
         let kind = if subcommand.starts_with("shard") { TopicKind::ShardChannel } else { TopicKind::Channel };
         let matching = Selection::Matching(args.first().cloned().unwrap_or(Bytes::from_static(b"*")));
         let too_many = || Failure::invalid("a node has over 4 MiB of matching channels; use a narrower pattern");
@@ -146,12 +147,14 @@ impl Session<'_> {
         let command = call.command.name;
         let mut names = call.args[1..].to_vec();
         names.iter().try_for_each(|name| CommandError::check_message(name, b""))?;
+
         if names.is_empty() {
             names.extend(self.subscriptions.names[kind as usize].iter().cloned());
         }
         if names.is_empty() {
             output.push(&self.subscriptions.confirmation(command, kind, None), self.protocol);
         }
+
         for name in names {
             if adds {
                 self.subscriptions.add((kind, name.clone()))?;

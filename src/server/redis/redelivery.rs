@@ -68,6 +68,7 @@ impl Database<'_> {
             "brpop" => "rpush",
             _ => return self.run(call).await,
         };
+
         let id = {
             let record = &mut self.client.details().pop_record;
             let name = || {
@@ -85,9 +86,11 @@ impl Database<'_> {
                 .get_or_insert_with(|| ObjectId::new(self.bucket.hidden(), Key::new(name()).expect("the key is short")))
                 .clone()
         };
+
         let program = Program::single(call.args, self.protocol, 0);
         let result = across_keys::run(self, &program, None, Some(&PopRecord { id, push })).await;
         let result = result.and_then(|mut replies| replies.pop().ok_or(Failure::SYNTAX));
+
         let record = &mut self.client.details().pop_record;
         match &result {
             Ok(Reply::Encoded(reply)) => record.may_exist = reply.starts_with(b"*2"),

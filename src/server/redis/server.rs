@@ -122,6 +122,7 @@ impl Server {
             metrics: node.metrics(),
             env,
         });
+
         let weak = Arc::downgrade(&server);
         server.directory.serve(Arc::new(move || weak.upgrade().map_or_else(Vec::new, |server| list_own(&server))));
         if server.redeliver_pops {

@@ -137,6 +137,7 @@ impl<'a> Session<'a> {
         if self.transaction.is_open() || is_watched || needs_owners || self.tracking.is_some() || self.only_listens() {
             return None;
         }
+
         let bucket = self.bucket();
         if !hits.are_allowed {
             if let Err(refusal) = self.caller("get", bucket).and_then(|caller| caller.require(Right::Read, bucket)) {
@@ -148,12 +149,14 @@ impl<'a> Session<'a> {
                 return None;
             }
         }
+
         let is_string = |content_type: Option<&str>| ValueType::of(content_type) == ValueType::String;
         let value = self.server.node.local_hit_if(bucket, key, is_string)?;
         // A large value must wait for the response budget.
         if value.len() > SMALL_RESPONSE_BYTES {
             return None;
         }
+
         let bytes = (key.len() + value.len()) as u64;
         self.server.metrics.redis.hits.inc();
         self.server.meter.sample_hit(bucket, key, bytes);
@@ -168,6 +171,7 @@ impl<'a> Session<'a> {
             ["watch", "exec"].map(|name| args.first().is_some_and(|own| own.eq_ignore_ascii_case(name.as_bytes())));
         let queue = if self.has_served || !pipeline.is_empty() { Queue::Pipelines } else { Queue::Commands };
         let admitted = self.admit(args, queue).await.inspect(|call| self.last_command = call.command.name);
+
         let result = match admitted {
             Ok(call) if self.transaction.queues(&call) => self.transaction.queue(call),
             Ok(call) => {
@@ -183,6 +187,7 @@ impl<'a> Session<'a> {
                     }
                     return;
                 }
+
                 Box::pin(pipeline.run(self, output)).await;
                 if self.is_cut_off {
                     return;
@@ -226,6 +231,7 @@ impl<'a> Session<'a> {
                 Err(failure)
             }
         };
+
         self.held.clear();
         if !self.is_cut_off {
             output.push(&self.server.reply(result), self.protocol);
@@ -267,6 +273,7 @@ impl<'a> Session<'a> {
         if let Some((kind, adds)) = subscription_change(call.command.name) {
             return self.change_subscriptions(&call, kind, adds, output).map(|()| None);
         }
+
         let result = match (call.command.name, &call.args[1..]) {
             ("exec", _) => Box::pin(self.exec()).await,
             ("ping", message @ ([] | [_])) if self.only_listens() => {

@@ -73,6 +73,7 @@ impl<'a, Io: Stream> Socket<'a, Io> {
                 return Poll::Ready(Err(error));
             }
         }
+
         let sent = self.poll_send(session, cx)?;
         if self.state == InputState::Incomplete {
             match self.poll_read(session, cx)? {
@@ -81,6 +82,7 @@ impl<'a, Io: Stream> Socket<'a, Io> {
                 Poll::Pending => return self.poll_deadline(session, cx).map(Err),
             }
         }
+
         if self.state == InputState::Blocked && self.output.has_capacity() {
             return Poll::Ready(Ok(true));
         }

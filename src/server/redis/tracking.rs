@@ -53,6 +53,7 @@ impl Session<'_> {
         let mut options = options.iter();
         let mut mode = Mode::AllReads;
         let mut skips_own_writes = false;
+
         while let Some(option) = options.next() {
             let mut value = || options.next().ok_or(Failure::SYNTAX);
             match (keyword(option).as_str(), mode) {
@@ -74,6 +75,7 @@ impl Session<'_> {
                 _ => return Err(Failure::SYNTAX),
             }
         }
+
         match keyword(switch).as_str() {
             "on" => self.start_tracking(reader, mode, skips_own_writes).await?,
             "off" => self.tracking = None,
@@ -86,6 +88,7 @@ impl Session<'_> {
         if self.tracking.as_ref().is_some_and(|tracking| tracking.mode != mode) {
             return Err(Failure::invalid("You can't switch the mode before disabling tracking for this client"));
         }
+
         match (mode, reader.prefixes.is_empty()) {
             (Mode::Broadcast, true) => reader.prefixes.push(Bytes::new()),
             (Mode::Broadcast, false) | (_, true) => {}
@@ -99,11 +102,13 @@ impl Session<'_> {
                 "a connection can track {MAX_PREFIXES} prefixes of up to {MAX_PREFIX_BYTES} bytes"
             )));
         }
+
         let mut databases = self.tracking.as_ref().map(|tracking| tracking.databases.clone()).unwrap_or_default();
         databases.insert(self.selected);
         for database in &databases {
             self.join(*database, &reader).await?;
         }
+
         match &mut self.tracking {
             Some(tracking) => {
                 (tracking.reader, tracking.skips_own_writes, tracking.databases) = (reader, skips_own_writes, databases)

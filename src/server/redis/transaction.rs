@@ -149,6 +149,7 @@ impl Session<'_> {
             Watch::Keys(keys) => Some(keys),
             Watch::None => None,
         };
+
         let is_new = |key: &&Bytes| earlier.as_ref().is_none_or(|earlier| earlier.get(key).is_none());
         let keys = Vec::from_iter(call.args[1..].iter().filter(is_new).collect::<BTreeSet<_>>());
         let all = keys.iter().copied().chain(earlier.iter().flat_map(|earlier| earlier.iter().map(|(key, _)| key)));
@@ -158,6 +159,7 @@ impl Session<'_> {
                 "a connection can watch {limit} MiB of keys, at {BYTES_PER_WATCH} bytes plus the name each"
             )));
         }
+
         let database = &self.database().await?;
         let mut new = Vec::with_capacity(keys.len());
         database.check_supports(call)?;
@@ -178,6 +180,7 @@ impl Session<'_> {
         if queue.has_error {
             return Err(Failure::Aborted("of previous errors."));
         }
+
         // The token's rights may have changed since the commands were queued.
         calls.iter().try_for_each(|call| self.authorize(call))?;
         self.track(&calls);
@@ -195,6 +198,7 @@ impl Session<'_> {
             Watch::Keys(keys) => Some(keys),
             Watch::None => None,
         };
+
         let needs_database =
             uses_all_keys || watched.is_some() || calls.iter().any(|call| call.keys().next().is_some());
         let database = if needs_database {
@@ -209,6 +213,7 @@ impl Session<'_> {
         if let Some(database) = &database {
             calls.iter().try_for_each(|call| database.check_supports(call))?;
         }
+
         let is_atomic = database.as_ref().is_some_and(|database| database.kind.is_atomic()) && !uses_all_keys;
         if needs_database && !is_atomic && self.server.refuse_cross_key {
             return Err(Failure::Aborted("it would not be atomic, and node.redis.refuse_cross_key is set"));
@@ -219,6 +224,7 @@ impl Session<'_> {
         {
             return Err(Failure::Aborted(NOT_ISOLATED));
         }
+
         let mut steps = Vec::with_capacity(calls.len());
         let mut scripts = self.server.scripts.stage();
         for call in calls {
@@ -226,6 +232,7 @@ impl Session<'_> {
         }
         let in_program = program_calls(&steps);
         let on_keys: Vec<_> = in_program.iter().flatten().cloned().collect();
+
         let needs_program = is_atomic && (watched.is_some() || !on_keys.is_empty());
         let (true, Some(database)) = (needs_program, database) else {
             scripts.commit();
@@ -243,6 +250,7 @@ impl Session<'_> {
         if matches!(result, Err(Failure::WatchedKeyChanged)) {
             return Ok(Reply::NullArray);
         }
+
         // Also after a failure, because a client may send only the hash of a script that it has sent once.
         scripts.commit();
         let mut atomic = match result {
@@ -257,6 +265,7 @@ impl Session<'_> {
             }
             result => result?.into_iter(),
         };
+
         // A program that a limit has cancelled must not be announced by a queued `PUBLISH`.
         if let [first @ Reply::Encoded(text), rest @ ..] = atomic.as_slice()
             && is_cancelled(text)
@@ -265,6 +274,7 @@ impl Session<'_> {
             let messages = steps.iter_mut().filter(|step| matches!(step, Step::Run(call) if call.command.publishes()));
             messages.for_each(|step| *step = Step::Done(Ok(first.clone())));
         }
+
         let mut replies = Vec::with_capacity(steps.len());
         for (step, call) in steps.into_iter().zip(in_program) {
             replies.push(match call.and_then(|_| atomic.next()) {
@@ -296,6 +306,7 @@ impl Session<'_> {
                     (vec![self.finish(step).await], writes)
                 }
             };
+
             for result in results {
                 match result {
                     Err(
