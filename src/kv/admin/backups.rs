@@ -4,7 +4,6 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-
 /// Maximum number of bytes that one request reads from a snapshot's file.
 pub(crate) const MAX_READ_BYTES: u64 = 8 << 20;
 

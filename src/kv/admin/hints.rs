@@ -1,6 +1,5 @@
 //! Admin API for hinted handoff.
 
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,6 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-
 /// Prefix of repair operation IDs.
 pub(crate) const REPAIR_ID: &str = "repair-";
 

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-
 /// The request header that names the member for which a request is meant.
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) const MEMBER_HEADER: &str = "quorate-member";

@@ -3,7 +3,6 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-
 /// Prefix of snapshot operation IDs.
 pub(crate) const SNAPSHOT_ID: &str = "snapshot-";
 

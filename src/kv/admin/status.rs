@@ -1,6 +1,5 @@
 //! Node and cluster status: ownership, membership, health and readiness. The types are also the JSON response bodies.
 
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

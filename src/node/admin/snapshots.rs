@@ -10,8 +10,7 @@ use tokio_util::sync::CancellationToken;
 use crate::dynamo::repair::{Required, SnapshotRoundProgress, SnapshotWaitReason, Snapshots};
 use crate::kv::admin::layouts::OperationView;
 use crate::kv::admin::{
-    SNAPSHOT_ID, SnapshotBegun, SnapshotMember, SnapshotRequest, SnapshotView, SnapshotsView,
-    UnreachableMember,
+    SNAPSHOT_ID, SnapshotBegun, SnapshotMember, SnapshotRequest, SnapshotView, SnapshotsView, UnreachableMember,
 };
 use crate::kv::wire::date;
 use crate::kv::{Error, ErrorCode};

@@ -21,9 +21,9 @@ use crate::kv::admin::layouts::{
 };
 use crate::kv::admin::{
     ClockConfirmation, ConfirmedClock, DiskFault, DiskFaultView, DrainView, FaultRequest, FaultsView, HintsView,
-    HintsWaited, InitView, Members, NodesView, REPAIR_ID, RegionsView, RepairBegun, RepairRequest,
-    RingView, SNAPSHOT_ID, SnapshotBegun, SnapshotRequest, SnapshotsView, StalenessView, Status, TombstonesView,
-    WithDegraded, WorkerCommand, WorkerView, WorkersView,
+    HintsWaited, InitView, Members, NodesView, REPAIR_ID, RegionsView, RepairBegun, RepairRequest, RingView,
+    SNAPSHOT_ID, SnapshotBegun, SnapshotRequest, SnapshotsView, StalenessView, Status, TombstonesView, WithDegraded,
+    WorkerCommand, WorkerView, WorkersView,
 };
 use crate::kv::{Error, ErrorCode};
 use crate::protocol::types::Wall;

@@ -16,7 +16,7 @@ use super::session::{Session, keyword};
 use super::{outage, redelivery};
 use crate::datatypes::redis::Reply;
 use crate::kv::MAX_PAGE_KEYS;
-use crate::kv::keyspace::{Keyspace, KeyRange};
+use crate::kv::keyspace::{KeyRange, Keyspace};
 use crate::platform::security::tokens::Right;
 
 /// Number of keys above which a purge is preferred.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::server::Server;
-use crate::kv::keyspace::{Keyspace, KeyCount};
+use crate::kv::keyspace::{KeyCount, Keyspace};
 use crate::protocol::types::Mono;
 
 /// Duration up to which a count is repeated for each request.

@@ -12,11 +12,11 @@ use futures_util::TryFutureExt;
 use super::database::Database;
 use super::failure::Failure;
 use super::outage;
-use crate::kv::atomic::AtomicKv;
 use crate::datatypes::atomic::{Action, Applied, Operation, Rejection};
 use crate::datatypes::redis::{Program, Protocol};
+use crate::kv::atomic::AtomicKv;
 use crate::kv::keyspace::KeyspaceKind;
-use crate::kv::{Kv, Error, ErrorReason, Outcome, WriteAnswer, WriteRequest};
+use crate::kv::{Error, ErrorReason, Kv, Outcome, WriteAnswer, WriteRequest};
 use crate::protocol::types::ObjectId;
 use crate::protocol::types::retry::AttemptLookup;
 

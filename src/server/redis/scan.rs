@@ -12,7 +12,7 @@ use super::failure::Failure;
 use super::pipeline::MAX_IN_FLIGHT;
 use super::session::keyword;
 use crate::datatypes::redis::{CommandError, Reply, glob_matches, parse_integer};
-use crate::kv::keyspace::{Keyspace, KeyRange, Keys};
+use crate::kv::keyspace::{KeyRange, Keys, Keyspace};
 use crate::kv::{MAX_PAGE_KEYS, MAX_PREFIX_BYTES};
 use crate::platform::env::compute::compute;
 

@@ -17,8 +17,8 @@ use super::pubsub::subscription_change;
 use super::scripts::StagedScripts;
 use super::session::{Call, Session};
 use super::watched::WatchedKeys;
-use crate::kv::keyspace::Keyspace;
 use crate::datatypes::redis::{Reply, Scope, is_cancelled};
+use crate::kv::keyspace::Keyspace;
 
 /// Maximum size of a connection's watched keys, and the size that each has in addition to its name.
 const MAX_WATCHED_BYTES: usize = 2 << 20;

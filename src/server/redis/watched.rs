@@ -10,8 +10,8 @@ use futures_util::future::try_join_all;
 use super::database::{Database, Snapshot};
 use super::failure::Failure;
 use super::pipeline::MAX_IN_FLIGHT;
-use crate::kv::atomic::AtomicKv;
 use crate::datatypes::atomic::{Applied, Operation, Version};
+use crate::kv::atomic::AtomicKv;
 use crate::kv::keyspace::KeyspaceKind;
 
 pub(super) struct WatchedKeys {

@@ -161,8 +161,7 @@ async fn only_large_flushes_change_the_layout_and_none_does_with_a_node_down() {
     assert_eq!(purges(), before + 1);
 
     nodes.pop().unwrap().shutdown().await.unwrap();
-    let has_down_member =
-        async || first.status().members.iter().any(|member| member.state != "up");
+    let has_down_member = async || first.status().members.iter().any(|member| member.state != "up");
     crate::support::wait::until("a member is down", has_down_member).await;
     for round in 0..40 {
         client.expect(&[("SELECT 0", "OK"), ("SETNX a 1", "1"), ("SELECT 1", "OK"), ("SETNX a 1", "1")]).await;

@@ -133,8 +133,7 @@ async fn ping_fails_only_for_databases_that_need_the_lost_quorum() {
     assert_eq!(client.call("SET k 1").await, "OK");
 
     stop(nodes.split_off(2)).await;
-    let is_one_down =
-        || nodes[0].status().members.iter().any(|node| node.state == "down");
+    let is_one_down = || nodes[0].status().members.iter().any(|node| node.state == "down");
     wait_until("a node is down", async || is_one_down()).await;
     assert_eq!(client.call("PING").await, "PONG");
 

@@ -158,8 +158,7 @@ async fn other_clients_are_served_while_a_script_runs() {
 /// Stops two of three nodes, and waits until the first knows that, so that it sends them no write.
 async fn lose_majority(nodes: &mut Vec<quorate::Node>) {
     crate::support::embedded::stop(nodes.split_off(1)).await;
-    let down =
-        || nodes[0].status().members.iter().filter(|node| node.state == "down").count();
+    let down = || nodes[0].status().members.iter().filter(|node| node.state == "down").count();
     crate::support::wait::until("two members are down", async || down() == 2).await;
 }
 

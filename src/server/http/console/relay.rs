@@ -59,7 +59,10 @@ pub(super) fn destination(console: &Console, name: &str, request: &HeaderMap) ->
     let reported = console
         .api
         .node
-        .services().state.inspector.admin_addresses()
+        .services()
+        .state
+        .inspector
+        .admin_addresses()
         .remove(&member.name)
         .ok_or_else(|| Error::not_serving(format!("{} has not reported an admin address", member.name)))?;
     let address = reported.parse().ok().filter(|address: &SocketAddr| address.ip().is_loopback());
