@@ -8,8 +8,8 @@ use tokio::sync::oneshot;
 
 use super::Broker;
 use super::messages::{Deliver, OutboxState, WireMessage};
+use super::subscription::Published;
 use crate::dynamo::peers::Rank;
-use crate::kv::notifications::Published;
 use crate::platform::env::Bug;
 use crate::platform::transport::RpcError;
 use crate::protocol::membership::degradation::Cause;
