@@ -35,7 +35,6 @@ pub(crate) mod pending;
 pub(crate) mod predecessors;
 mod put;
 mod ranking;
-mod read_memory;
 pub(crate) mod record_memory;
 mod relay;
 pub(super) mod relay_buffer;

@@ -12,7 +12,7 @@ use super::admission::{Admission, Permit};
 use super::injected_bugs;
 use super::object_route::ObjectRoute;
 use super::put::WriteDrivers;
-use super::read_memory::ReadMemory;
+use super::record_memory::ReadMemory;
 use super::relay_buffer::RelayBuffer;
 use super::replies::level_error;
 use super::route::Routes;

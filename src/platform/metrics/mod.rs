@@ -31,31 +31,20 @@ pub(crate) use requests::{HttpMetrics, OperationMetrics, SessionMetrics};
 pub(crate) use store::StoreMetrics;
 pub(crate) use text::to_prometheus_text;
 
-mod atomic;
-mod backups;
 mod buckets;
 mod cache;
-mod changes;
-mod collections;
 mod degradation;
-mod fleet;
+mod features;
 mod groups;
 mod hints;
-mod indexes;
 mod invariants;
 mod process;
 mod read_samples;
-mod redis;
-mod relay;
 mod requests;
-mod security;
 mod staleness;
 mod store;
 mod text;
 mod token_expiry;
-mod transactions;
-mod upkeep;
-mod watch;
 
 /// A floating-point gauge.
 pub type FloatGauge = Gauge<f64, AtomicU64>;
@@ -64,7 +53,7 @@ pub type FloatGauge = Gauge<f64, AtomicU64>;
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
-    pub(crate) security: security::SecurityMetrics,
+    pub(crate) security: features::SecurityMetrics,
     /// The HTTP server.
     pub http: HttpMetrics,
     /// Reads as coordinator.
@@ -99,23 +88,23 @@ pub struct Metrics {
     pub snapshots: SnapshotMetrics,
     /// The storage engine.
     pub store: StoreMetrics,
-    pub(crate) atomic: atomic::AtomicMetrics,
-    pub(crate) backups: backups::BackupMetrics,
+    pub(crate) atomic: features::AtomicMetrics,
+    pub(crate) backups: features::BackupMetrics,
     pub(crate) buckets: BucketMetrics,
     pub(crate) cache: cache::CacheMetrics,
-    pub(crate) changes: changes::ChangeMetrics,
+    pub(crate) changes: features::ChangeMetrics,
     pub(crate) degradation: degradation::DegradationMetrics,
     pub(crate) token_expiry: token_expiry::TokenExpiryMetrics,
-    pub(crate) fleet: fleet::FleetMetrics,
-    pub(crate) redis: redis::RedisMetrics,
-    pub(crate) indexes: indexes::IndexMetrics,
-    pub(crate) upkeep: upkeep::UpkeepMetrics,
+    pub(crate) fleet: features::FleetMetrics,
+    pub(crate) redis: features::RedisMetrics,
+    pub(crate) indexes: features::IndexMetrics,
+    pub(crate) upkeep: features::UpkeepMetrics,
     pub(crate) invariants: invariants::InvariantMetrics,
-    pub(crate) relay: relay::RelayMetrics,
+    pub(crate) relay: features::RelayMetrics,
     pub(crate) staleness: staleness::StalenessMetrics,
-    pub(crate) collections: collections::CollectionMetrics,
-    pub(crate) transactions: transactions::TransactionMetrics,
-    pub(crate) watch: watch::WatchMetrics,
+    pub(crate) collections: features::CollectionMetrics,
+    pub(crate) transactions: features::TransactionMetrics,
+    pub(crate) watch: features::WatchMetrics,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
@@ -154,25 +143,25 @@ impl Metrics {
         let lists = ListMetrics::new(at);
         let snapshots = SnapshotMetrics::new(at);
         let store = StoreMetrics::new(at);
-        let indexes = indexes::IndexMetrics::new(at);
-        let upkeep = upkeep::UpkeepMetrics::new(at);
+        let indexes = features::IndexMetrics::new(at);
+        let upkeep = features::UpkeepMetrics::new(at);
         let invariants = invariants::InvariantMetrics::new(at);
-        let relay = relay::RelayMetrics::new(at);
+        let relay = features::RelayMetrics::new(at);
         let staleness = staleness::StalenessMetrics::new(at);
         Self {
             buckets: BucketMetrics::new(at),
             cache: cache::CacheMetrics::new(at),
-            atomic: atomic::AtomicMetrics::new(at),
-            backups: backups::BackupMetrics::new(at),
-            changes: changes::ChangeMetrics::new(at),
+            atomic: features::AtomicMetrics::new(at),
+            backups: features::BackupMetrics::new(at),
+            changes: features::ChangeMetrics::new(at),
             degradation: degradation::DegradationMetrics::new(at),
             token_expiry: token_expiry::TokenExpiryMetrics::new(at),
-            fleet: fleet::FleetMetrics::new(at),
-            redis: redis::RedisMetrics::new(at),
-            transactions: transactions::TransactionMetrics::new(at),
-            collections: collections::CollectionMetrics::new(at),
-            watch: watch::WatchMetrics::new(at),
-            security: security::SecurityMetrics::new(&mut registry),
+            fleet: features::FleetMetrics::new(at),
+            redis: features::RedisMetrics::new(at),
+            transactions: features::TransactionMetrics::new(at),
+            collections: features::CollectionMetrics::new(at),
+            watch: features::WatchMetrics::new(at),
+            security: features::SecurityMetrics::new(&mut registry),
             registry,
             http,
             reads,

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::dynamo::coordinator::read_memory::ReadMemory;
-use crate::dynamo::coordinator::record_memory::{ASSUMED_BYTES, SMALL_RECORD_BYTES};
+use crate::dynamo::coordinator::record_memory::{ASSUMED_BYTES, ReadMemory, SMALL_RECORD_BYTES};
 use crate::platform::env::BoxFuture;
 use crate::protocol::quorum::ReplicaReply;
 
