@@ -80,7 +80,7 @@ impl Cache {
             Some(_) => return Ok(None),
             None => Box::pin(self.compare_owners(&target, options.r, options.timeout)).await?,
         };
-        let timeout = options.timeout.saturating_sub(self.env.clock.now().since(began)).max(options.timeout / 2);
+        let timeout = options.timeout.saturating_sub(self.env.clock.now().since(began));
 
         // A cache with an origin loads the key itself, and one with a backing bucket grants leases in `backed_lease`.
         let has_loader = options.on_miss == OnMiss::Lease;

@@ -58,7 +58,9 @@ impl Cache {
         let behind: Vec<_> = behind.map(|(owner, _)| *owner).collect();
         if !behind.is_empty() {
             let mut delivery = self.deliver(target, &newest, behind, timeout);
-            self.confirm(target, &mut delivery, &Required::default(), deadline, deadline).await?;
+            // No confirmation is required, and the read itself needs the other half of the time.
+            let until = self.env.clock.now() + self.env.deadline(deadline).left() / 2;
+            self.confirm(target, &mut delivery, &Required::default(), until, until).await?;
         }
         Ok(VersionFloor(newest.version))
     }

@@ -60,13 +60,14 @@ pub(super) async fn list_keys(
     let node = &requests.node;
     node.wait_while_paused().await;
     node.ensure_serving()?;
+    let deadline = node.env.clock.now() + options.timeout;
     let time = node.peers.clock().settled(options.timeout).await;
 
     // Without the time, the node can serve only a page on which no value has an expiry.
     let is_time_unknown = time.known().is_none();
     let wants_values = options.values;
     let options = ListOptions { values: wants_values || is_time_unknown, ..options };
-    let mut page = list_at(requests, bucket, options, mode, time.earliest()).await?;
+    let mut page = list_at(requests, bucket, options, mode, time.earliest(), deadline).await?;
     if !is_time_unknown {
         return Ok(page);
     }
@@ -89,13 +90,14 @@ async fn list_at(
     options: ListOptions,
     mode: ListMode,
     now: Wall,
+    deadline: Mono,
 ) -> Result<KeyPage, Error> {
     let node = &requests.node;
     let token_keys = node.ensure_serving()?;
     if let Some(query) = &options.range.index
         && node.newest_layout()?.index(bucket, &query.name).is_none()
     {
-        Box::pin(find_missed_index(node, bucket, &query.name, options.timeout)).await?;
+        Box::pin(find_missed_index(node, bucket, &query.name, node.env.deadline(deadline).left())).await?;
     }
 
     // Taken first: after a purge, a context of the older generation replaces nothing.
@@ -117,7 +119,7 @@ async fn list_at(
     }
 
     let bytes = page_bytes(requests, bucket, &options);
-    let ListOptions { prefix, ref range, limit, values, r, allow_gaps, timeout, trace, .. } = options;
+    let ListOptions { prefix, ref range, limit, values, r, allow_gaps, trace, .. } = options;
     let r = if settings.kind() == BucketKind::Linearizable {
         r.for_linearizable_listing(settings.effective_n(&layout))
     } else {
@@ -143,7 +145,7 @@ async fn list_at(
         // A query matches the values even if it does not return them.
         values: values || query.is_some(),
         r,
-        timeout,
+        timeout: node.env.deadline(deadline).left(),
         trace: trace.map(|trace| trace.id),
         now,
     };
@@ -153,7 +155,7 @@ async fn list_at(
         range,
         token_keys: &token_keys,
         generation: settings.generation,
-        deadline: node.env.clock.now() + timeout,
+        deadline,
         trace,
     };
 

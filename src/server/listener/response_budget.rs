@@ -82,7 +82,7 @@ impl ResponseBudget {
             if !reservation.try_grow(expected) {
                 // Boxed to keep the future small when no wait is needed.
                 Box::pin(reservation.wait_until(expected, began + timeout / 2)).await?;
-                left = timeout.saturating_sub(self.env.clock.now().since(began)).max(timeout / 4);
+                left = timeout.saturating_sub(self.env.clock.now().since(began));
             }
 
             let result = read(left).await?;
