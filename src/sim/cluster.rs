@@ -32,7 +32,7 @@ use crate::kv::{
     WriteRequest,
 };
 use crate::node::{Builder, ClusterConfig, Config, Node, NodeConfig, NodeOptions, StartError, StopError};
-use crate::platform::env::{Blocking, BoxFuture, Buggify, Clock, Entropy, Env, Tasks};
+use crate::platform::env::{Blocking, BoxFuture, Bug, Buggify, Clock, Entropy, Env, Tasks};
 use crate::platform::storage::memory::DiskImage;
 use crate::platform::storage::{Durability, Keyspace, Storage};
 use crate::platform::transport::Transport;
@@ -71,7 +71,7 @@ pub struct NodeWrappers {
     /// Decorator for each node's client API.
     pub kv: Option<WrapKv>,
     /// Name of the bug to inject into every node.
-    pub broken: Option<&'static str>,
+    pub broken: Option<Bug>,
 }
 
 impl std::fmt::Debug for NodeWrappers {

@@ -116,7 +116,7 @@ impl Options {
         let wraps = NodeWrappers::default();
         let variety = RunScenario::Members;
         if seed % 4 == 3 {
-            rare.insert(crate::platform::env::unstable::NO_SHORT_READ_PATH, 1.0);
+            rare.insert(crate::platform::env::rare_paths::NO_SHORT_READ_PATH, 1.0);
         }
         // Use a separate generator so that this choice does not shift the others.
         let collects = Entropy::seeded(seed ^ 0x0063_6f6c_6c65_6374).chance(0.5);

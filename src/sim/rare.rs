@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::platform::env::{Entropy, rare_paths, unstable};
+use crate::platform::env::{Entropy, rare_paths};
 
 /// Rare path that delays the coordinator's local commit, so replicas learn a dot that the coordinator may still lose.
 pub const LAG: &str = rare_paths::DELAY_LOCAL_COMMIT;
@@ -35,6 +35,6 @@ pub fn choose(entropy: &Entropy) -> Chances {
 /// Returns whether `name` is a registered rare path.
 #[must_use]
 pub(crate) fn is_known(name: &str) -> bool {
-    [LAG, rare_paths::RIVAL_PROPOSER, unstable::NO_SHORT_READ_PATH].contains(&name)
+    [LAG, rare_paths::RIVAL_PROPOSER, rare_paths::NO_SHORT_READ_PATH].contains(&name)
         || PATHS.iter().any(|(path, _)| *path == name)
 }

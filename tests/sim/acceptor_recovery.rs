@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate::kv::ErrorCode;
 use quorate::kv::admin::layouts::{CommitRequest, ForceRequest, PlanRequest};
-use quorate::platform::env::bugs;
+use quorate::platform::env::Bug;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::disk::SimDisk;
 use quorate::sim::net::CrashKind;
@@ -20,7 +20,7 @@ fn sim<F: Future<Output = ()>>(seed: u64, body: impl FnOnce(SimTime) -> F) {
 }
 
 /// Starts four acceptors and rolls two back. The third detects the rollbacks, and the fourth is unreachable.
-async fn roll_back_two_of_four(time: SimTime, seed: u64, broken: Option<&'static str>) -> Cluster {
+async fn roll_back_two_of_four(time: SimTime, seed: u64, broken: Option<Bug>) -> Cluster {
     let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
     let cluster = Cluster::bootstrapped(time, Setup { wraps, ..Setup::new(seed, 4) }).await;
     for machine in [0, 1] {
@@ -134,7 +134,7 @@ fn forced_layout_unblocks_acceptor_recovery_after_member_loss() {
 #[test]
 fn voting_immediately_after_rollback_is_caught() {
     sim(1, |time| async move {
-        let rule = bugs::SKIP_ACCEPTOR_RECOVERY;
+        let rule = Bug::SkipAcceptorRecovery;
         let cluster = roll_back_two_of_four(time, 1, Some(rule)).await;
         assert!(commit_weight(&cluster, 2, 150).await, "injected bug not caught");
         cluster.end();

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate::dynamo::repair::{Repaired, Scope};
 use quorate::kv::admin::{RepairRequest, RepairView, WorkerCommand};
 use quorate::kv::{ErrorCode, Lifetime, ReadOptions, RepairMode, WriteOptions};
-use quorate::platform::env::bugs;
+use quorate::platform::env::Bug;
 use quorate::platform::metrics::RepairMetrics;
 use quorate::platform::storage::Durability;
 use quorate::platform::transport::messages::ReplyBody;
@@ -151,7 +151,7 @@ fn a_paused_worker_compares_nothing_until_it_is_resumed() {
 fn dry_run_reports_differences_without_repairing() {
     sim(1, |time| async move {
         // Disable replay rather than hints, because dropped hints would trigger anti-entropy.
-        let wraps = NodeWrappers { broken: Some(bugs::SKIP_HINT_REPLAY), ..NodeWrappers::default() };
+        let wraps = NodeWrappers { broken: Some(Bug::SkipHintReplay), ..NodeWrappers::default() };
         let setup = Setup { wraps, ..Setup::new(1, 3) };
         let cluster = Cluster::new(time, setup);
         // Suppress periodic anti-entropy.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::node::unstable::{count_pages, redis_port};
-use quorate::platform::env::{Entropy, Tasks, rare_paths, unstable};
+use quorate::platform::env::{Bug, Entropy, Tasks, rare_paths};
 use quorate::platform::storage::Durability;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::drive::{Options, RunScenario};
@@ -194,7 +194,7 @@ impl<'a> Run<'a> {
 }
 
 /// Seeds cycle through crashes and network faults, disk loss, and layout changes. Returns the number of checked listings.
-fn run(seed: u64, bug: Option<&'static str>) -> Result<usize, String> {
+fn run(seed: u64, bug: Option<Bug>) -> Result<usize, String> {
     let scenario = [RunScenario::Members, RunScenario::Wiped, RunScenario::Layouts][seed as usize % 3];
     let mut options = Options::with(scenario, seed, Duration::from_secs(quick_or_full(20, 40)));
     // These can go undetected for a moment, which is a stated limit of I-ACK.
@@ -253,14 +253,13 @@ fn no_seed_loses_an_element_or_leaks_a_page() {
 
 #[test]
 fn runs_fail_if_a_node_accepts_an_outdated_page() {
-    let fails =
-        |seed| !matches!(catch_unwind(AssertUnwindSafe(|| run(seed, Some(unstable::ACCEPT_ANY_PAGE)))), Ok(Ok(_)));
+    let fails = |seed| !matches!(catch_unwind(AssertUnwindSafe(|| run(seed, Some(Bug::AcceptAnyPage)))), Ok(Ok(_)));
     assert!((15..27).step_by(3).any(fails));
 }
 
 /// Renames lists back and forth while the sweeper runs, and returns whether all can still be read. The sweeper visits them
 /// in turn, so its listing of the later ones is often outdated.
-fn survives_renames(seed: u64, bug: Option<&'static str>) -> bool {
+fn survives_renames(seed: u64, bug: Option<Bug>) -> bool {
     const LISTS: usize = 8;
     sim(seed, |time| async move {
         let (cluster, _) = bootstrap(time, Setup::new(seed, 3), bug).await;
@@ -291,7 +290,7 @@ fn survives_renames(seed: u64, bug: Option<&'static str>) -> bool {
 #[test]
 fn sweeper_spares_a_renamed_collection_only_if_it_checks_the_key() {
     // A run has two sweeps, and a rename must fall within one of them.
-    let seed = (2..8).find(|seed| !survives_renames(*seed, Some(unstable::SWEEP_WITHOUT_CHECK)));
+    let seed = (2..8).find(|seed| !survives_renames(*seed, Some(Bug::SweepWithoutCheck)));
     assert!(survives_renames(seed.expect("no seed catches the bug"), None));
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate::kv::admin::{Precondition, WorkerCommand};
 use quorate::kv::{ErrorCode, ReadOptions, RepairMode, WriteOptions};
-use quorate::platform::env::bugs;
+use quorate::platform::env::Bug;
 use quorate::protocol::causality::decode_object;
 use quorate::protocol::quorum::Level;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
@@ -134,7 +134,7 @@ fn session_survives_pruning_with_an_owner_down() {
 }
 
 /// Reads through a fallback with a session token from before pruning. Returns whether it wrongly reports "not found".
-async fn fallback_misses_value_after_pruning(time: SimTime, broken: Option<&'static str>) -> bool {
+async fn fallback_misses_value_after_pruning(time: SimTime, broken: Option<Bug>) -> bool {
     let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
     let cluster = Cluster::bootstrapped(time, Setup { linger: Some(10 * MINUTE), wraps, ..Setup::new(1, 3) }).await;
     // With N = 2 here, the fallback still owns the partition for other buckets and takes part in its GC.
@@ -169,12 +169,12 @@ fn fallback_does_not_prune_session_token() {
         assert!(!fallback_misses_value_after_pruning(time, None).await);
     });
     sim(1, |time| async move {
-        assert!(fallback_misses_value_after_pruning(time, Some(bugs::NON_OWNER_PRUNES_SESSION_TOKEN)).await);
+        assert!(fallback_misses_value_after_pruning(time, Some(Bug::NonOwnerPrunesSessionToken)).await);
     });
 }
 
 /// Leaves one owner stale, with hints and anti-entropy off. Returns the values read after pruning is due.
-async fn while_an_owner_lags(time: SimTime, broken: Option<&'static str>) -> Vec<Bytes> {
+async fn while_an_owner_lags(time: SimTime, broken: Option<Bug>) -> Vec<Bytes> {
     let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
     let setup = Setup { linger: Some(5 * MINUTE), hints: false, wraps, ..Setup::new(1, 3) };
     let cluster = Cluster::bootstrapped(time, setup).await;
@@ -208,7 +208,7 @@ fn pruning_keeps_entries_that_supersede_stale_replica() {
         assert_eq!(while_an_owner_lags(time, None).await, ["new"]);
     });
     sim(1, |time| async move {
-        let read_back = while_an_owner_lags(time, Some(bugs::PRUNE_UNCOVERED_ENTRY)).await;
+        let read_back = while_an_owner_lags(time, Some(Bug::PruneUncoveredEntry)).await;
         assert_eq!(read_back.len(), 2, "the injected bug must resurrect the old value: {read_back:?}");
     });
 }

@@ -3,11 +3,11 @@
 //!
 //! | Rule | Injected bug | Other safeguards that could mask it |
 //! |---|---|---|
-//! | A quarantine renews the ownership ID | `Buggify::breaks` | None: the lost write is still in flight |
-//! | An ack does not outlive its copy (I-OVERLAP) | `Buggify::breaks`, for local and remote acks | None: no replica in the read quorum has the write |
+//! | A quarantine renews the ownership ID | `Buggify::injects` | None: the lost write is still in flight |
+//! | An ack does not outlive its copy (I-OVERLAP) | `Buggify::injects`, for local and remote acks | None: no replica in the read quorum has the write |
 //! | The clock starts above its flushed lease | Storage hides the lease | New timestamps exceed all in the object, so the test also reports a crash as a clean stop |
 //! | A copied directory cannot join | Peers admit it and neither record nor gossip its boot nonce | Only rollback evidence in the data stays enabled |
-//! | Rollback evidence triggers recovery | `Buggify::breaks` | Startup checks of generation, nonce and progress, so the test rolls back a running node |
+//! | Rollback evidence triggers recovery | `Buggify::injects` | Startup checks of generation, nonce and progress, so the test rolls back a running node |
 //! | A crash renews the incarnation | Storage reports every stop as clean | Starting without a majority also renews it; random runs catch this bug in about 1% of seeds |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join;
 use quorate::dynamo::cluster::JoinState;
-use quorate::platform::env::{BoxFuture, Entropy, bugs};
+use quorate::platform::env::{BoxFuture, Bug, Entropy};
 use quorate::platform::storage::{Batch, Committed, Durability, Entry, Keyspace, Storage, StorageError};
 use quorate::platform::transport::messages::{LastRunRequest, RefusalCode, Reply, ReplyBody, Request, RequestBody};
 use quorate::platform::transport::{CallError, CallResponse, Handler, Hello, Transport};
@@ -141,7 +141,7 @@ fn assert_bug_violates(
     }
 }
 
-fn inject_bug(rule: &'static str) -> NodeWrappers {
+fn inject_bug(rule: Bug) -> NodeWrappers {
     NodeWrappers { broken: Some(rule), ..NodeWrappers::default() }
 }
 
@@ -171,7 +171,7 @@ fn corrupt_during_replication(seed: u64, wraps: NodeWrappers) -> Vec<Violation> 
 
 #[test]
 fn quarantine_without_new_ownership_id_loses_a_write() {
-    assert_bug_loses_write("the tenure stays", &inject_bug(bugs::QUARANTINE_KEEPS_ACTOR), corrupt_during_replication);
+    assert_bug_loses_write("the tenure stays", &inject_bug(Bug::QuarantineKeepsActor), corrupt_during_replication);
 }
 
 /// Corrupts and recovers the first copy of a W = 2 write while the others are in flight. After the second owner acks,
@@ -234,10 +234,10 @@ enum AckCounter {
 #[test]
 fn ack_does_not_outlive_corrupted_copy() {
     let counted = |seed, wraps| corrupt_after_ack(seed, wraps, AckCounter::Local);
-    let bug = inject_bug(bugs::RECOVERY_SKIPS_LOCAL_BARRIER);
+    let bug = inject_bug(Bug::RecoverySkipsLocalBarrier);
     assert_bug_violates("stale", "local ack", &bug, counted);
     let given = |seed, wraps| corrupt_after_ack(seed, wraps, AckCounter::Remote);
-    let bug = inject_bug(bugs::RECOVERY_SKIPS_PEER_BARRIER);
+    let bug = inject_bug(Bug::RecoverySkipsPeerBarrier);
     assert_bug_violates("stale", "remote ack", &bug, given);
 }
 
@@ -530,7 +530,7 @@ fn erase_while_running(seed: u64, wraps: NodeWrappers) -> Vec<Violation> {
 
 #[test]
 fn ignored_rollback_evidence_loses_a_write() {
-    assert_bug_loses_write("proof ignored", &inject_bug(bugs::IGNORE_ROLLBACK_PROOF), erase_while_running);
+    assert_bug_loses_write("proof ignored", &inject_bug(Bug::IgnoreRollbackProof), erase_while_running);
 }
 
 /// The only reachable peer missed the run that the rollback erased. If its confirmation sufficed, the node would reuse

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use quorate::kv::admin::{Precondition, WorkerCommand};
 use quorate::kv::{Lifetime, ReadAnswer, ReadOptions, RepairMode, WriteOptions};
 use quorate::node::Node;
-use quorate::platform::env::{Clock as _, bugs};
+use quorate::platform::env::{Bug, Clock as _};
 use quorate::platform::storage::Durability;
 use quorate::protocol::quorum::Level;
 use quorate::protocol::types::{Bucket, Key, ObjectId};
@@ -319,7 +319,7 @@ fn writes_racing_with_expiry_are_safe() {
     for seed in scenario_seeds(4) {
         assert_eq!(rollbacks_detected_during_expiry(seed, NodeWrappers::default()), 0, "seed {seed}");
     }
-    let injected = NodeWrappers { broken: Some(bugs::DROP_KEEPS_WATERMARK), ..NodeWrappers::default() };
+    let injected = NodeWrappers { broken: Some(Bug::DropKeepsWatermark), ..NodeWrappers::default() };
     let taken = (1..=4).any(|seed| rollbacks_detected_during_expiry(seed, injected.clone()) > 0);
     assert!(taken, "without the GC watermark, expiry must be mistaken for a rollback");
 }

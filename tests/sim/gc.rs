@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate::dynamo::replica::name_of;
 use quorate::kv::{ReadOptions, RepairMode, WriteOptions};
-use quorate::platform::env::bugs;
+use quorate::platform::env::Bug;
 use quorate::platform::storage::Durability;
 use quorate::platform::transport::messages::{Request, RequestBody, Write};
 use quorate::platform::transport::{CallError, Transport};
@@ -108,15 +108,11 @@ fn log_and_send(call: Call, log: &WriteLog, time: SimTime) -> Response {
     call.send()
 }
 
-async fn bootstrap(time: SimTime, seed: u64, broken: Option<&'static str>) -> (Cluster, WriteLog) {
+async fn bootstrap(time: SimTime, seed: u64, broken: Option<Bug>) -> (Cluster, WriteLog) {
     start_recorded_cluster(time, Setup::new(seed, 3), broken).await
 }
 
-pub(crate) async fn start_recorded_cluster(
-    time: SimTime,
-    setup: Setup,
-    broken: Option<&'static str>,
-) -> (Cluster, WriteLog) {
+pub(crate) async fn start_recorded_cluster(time: SimTime, setup: Setup, broken: Option<Bug>) -> (Cluster, WriteLog) {
     let frames = WriteLog::default();
     let remembered = frames.clone();
     let wraps = intercepting(broken, move |call| log_and_send(call, &remembered, time));
@@ -177,7 +173,7 @@ async fn collect(cluster: &Cluster, key: &str) {
 }
 
 /// Writes, deletes and garbage-collects a key, then redelivers all writes. Returns the values read through each node.
-async fn after_late_frames(time: SimTime, seed: u64, broken: Option<&'static str>) -> Vec<Vec<Bytes>> {
+async fn after_late_frames(time: SimTime, seed: u64, broken: Option<Bug>) -> Vec<Vec<Bytes>> {
     let (cluster, frames) = bootstrap(time, seed, broken).await;
     put(&cluster, 0, "k", "old").await;
     delete(&cluster, 1, "k").await;
@@ -208,7 +204,7 @@ fn late_writes_do_not_resurrect_collected_key() {
 #[test]
 fn accepting_sealed_epochs_resurrects_collected_key() {
     sim(1, |time| async move {
-        let broken = Some(bugs::ACCEPT_SEALED_EPOCH);
+        let broken = Some(Bug::AcceptSealedEpoch);
         let read_back = after_late_frames(time, 1, broken).await;
         assert!(read_back.iter().any(|shown| shown.iter().any(|value| value == "old")), "{read_back:?}");
     });
@@ -330,7 +326,7 @@ fn down_member_blocks_gc_and_is_reported() {
 
 /// Delays a read repair until its value has been deleted and garbage-collected. Returns the values finally read and the
 /// number of rejected writes.
-async fn after_a_paused_reader(time: SimTime, seed: u64, broken: Option<&'static str>) -> (Vec<Bytes>, u64) {
+async fn after_a_paused_reader(time: SimTime, seed: u64, broken: Option<Bug>) -> (Vec<Bytes>, u64) {
     let setup = Setup { hints: false, ..gc_setup(seed) };
     let (cluster, frames) = start_recorded_cluster(time, setup, broken).await;
     cluster.crash(2, CrashKind::Killed);
@@ -369,7 +365,7 @@ fn delayed_read_repair_does_not_resurrect_key() {
         assert!(REFUSED.load(Ordering::Relaxed) > 0, "no seed had a late write to reject");
     }
     sim(1, |time| async move {
-        let broken = Some(bugs::ACCEPT_SEALED_EPOCH);
+        let broken = Some(Bug::AcceptSealedEpoch);
         let (read_back, _) = after_a_paused_reader(time, 1, broken).await;
         assert!(read_back.iter().any(|value| value == "old"), "{read_back:?}");
     });
@@ -443,7 +439,7 @@ fn rollback_to_before_gc_does_not_resurrect_key() {
 }
 
 /// Writes with a context whose dots have been garbage-collected. Returns how often a node mistook that for a rollback.
-async fn rollbacks_detected_from_old_context(time: SimTime, broken: Option<&'static str>) -> u64 {
+async fn rollbacks_detected_from_old_context(time: SimTime, broken: Option<Bug>) -> u64 {
     let (cluster, _) = start_recorded_cluster(time, gc_setup(5), broken).await;
     put(&cluster, 0, "k", "old").await;
     let context = cluster.kv(0).unwrap().get(id("k"), ReadOptions::default()).await.unwrap().context;
@@ -463,12 +459,12 @@ async fn rollbacks_detected_from_old_context(time: SimTime, broken: Option<&'sta
 fn pre_gc_context_signals_no_rollback() {
     sim(5, |time| async move { assert_eq!(rollbacks_detected_from_old_context(time, None).await, 0) });
     sim(5, |time| async move {
-        assert!(rollbacks_detected_from_old_context(time, Some(bugs::DROP_KEEPS_WATERMARK)).await > 0);
+        assert!(rollbacks_detected_from_old_context(time, Some(Bug::DropKeepsWatermark)).await > 0);
     });
 }
 
 /// Returns the sealed epoch of a store that lost power right after a GC round.
-async fn after_a_power_cut(time: SimTime, seed: u64, broken: Option<&'static str>) -> Epoch {
+async fn after_a_power_cut(time: SimTime, seed: u64, broken: Option<Bug>) -> Epoch {
     let setup = Setup { durability: Durability::Os, ..Setup::new(seed, 3) };
     let (cluster, _) = start_recorded_cluster(time, setup, broken).await;
     put(&cluster, 0, "k", "old").await;
@@ -493,7 +489,7 @@ fn sealed_epoch_survives_power_loss() {
         let lost = Arc::new(AtomicBool::new(false));
         let result = Arc::clone(&lost);
         sim(seed, |time| async move {
-            let sealed = after_a_power_cut(time, seed, Some(bugs::GC_STEP_SKIPS_FLUSH)).await;
+            let sealed = after_a_power_cut(time, seed, Some(Bug::GcStepSkipsFlush)).await;
             result.store(sealed == Epoch::FIRST, Ordering::Release);
         });
         lost.load(Ordering::Acquire)

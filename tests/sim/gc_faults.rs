@@ -9,7 +9,7 @@ use quorate::kv::admin::TombstonesView;
 use quorate::kv::admin::layouts::{AbortRequest, CommitRequest, PlanRequest, SkipRequest};
 use quorate::kv::admin::{RepairRequest, WorkerCommand};
 use quorate::kv::{ReadOptions, RepairMode, WriteOptions};
-use quorate::platform::env::bugs;
+use quorate::platform::env::Bug;
 use quorate::platform::storage::{Durability, Keyspace};
 use quorate::platform::transport::messages::{Request, RequestBody, Write};
 use quorate::protocol::causality::decode_object;
@@ -106,7 +106,7 @@ async fn restart(cluster: &Cluster, machines: &[usize]) {
 
 /// Blocks the handoff of a value stored only as hints while a tombstone in the same partition becomes eligible for GC.
 /// Returns whether GC ran before the handoff, and the values finally read through the owners.
-async fn gc_with_pending_hint(time: SimTime, seed: u64, broken: Option<&'static str>) -> (bool, Vec<Bytes>) {
+async fn gc_with_pending_hint(time: SimTime, seed: u64, broken: Option<Bug>) -> (bool, Vec<Bytes>) {
     let setup = Setup { linger: Some(5 * SECOND), ..Setup::new(seed, 5) };
     let (cluster, frames) = start_recorded_cluster(time, setup, broken).await;
     let (owners, fallbacks) = owners_and_fallbacks(&cluster, "k");
@@ -149,7 +149,7 @@ fn gc_waits_for_older_hints() {
         });
     }
     sim(1, |time| async move {
-        let broken = Some(bugs::SEAL_WITHOUT_HINT_DRAIN);
+        let broken = Some(Bug::SealWithoutHintDrain);
         let (collected, read_back) = gc_with_pending_hint(time, 1, broken).await;
         assert!(collected && read_back.is_empty(), "the injected bug must lose the acknowledged write: {read_back:?}");
     });
@@ -157,7 +157,7 @@ fn gc_waits_for_older_hints() {
 
 /// Adds a node after GC and sends it pre-GC writes, tagged with the current layout version. Returns how many keys it
 /// accepts.
-async fn after_a_join(time: SimTime, seed: u64, broken: Option<&'static str>) -> usize {
+async fn after_a_join(time: SimTime, seed: u64, broken: Option<Bug>) -> usize {
     let (cluster, frames) = start_recorded_cluster(time, gc_setup(seed), broken).await;
     let keys: Vec<String> = (0..12).map(|n| format!("k{n}")).collect();
     for key in &keys {
@@ -210,7 +210,7 @@ fn new_owner_learns_gc_epoch() {
         sim(seed, |time| async move { assert_eq!(after_a_join(time, seed, None).await, 0, "seed {seed}") });
     }
     sim(1, |time| async move {
-        let broken = Some(bugs::NEW_OWNER_SKIPS_GC_STATE);
+        let broken = Some(Bug::NewOwnerSkipsGcState);
         assert!(after_a_join(time, 1, broken).await > 0, "the injected bug must resurrect a key");
     });
 }
@@ -487,7 +487,7 @@ fn hint_restored_by_rollback_is_rejected_and_reported() {
 
 /// Rolls a fallback back to before a GC round, then writes through it while all owners are down. Returns whether the
 /// write reaches the owners.
-async fn write_survives_fallback_rollback(time: SimTime, seed: u64, broken: Option<&'static str>) -> bool {
+async fn write_survives_fallback_rollback(time: SimTime, seed: u64, broken: Option<Bug>) -> bool {
     let setup = Setup { linger: Some(5 * SECOND), ..Setup::new(seed, 5) };
     let (cluster, _) = start_recorded_cluster(time, setup, broken).await;
     let (owners, fallbacks) = owners_and_fallbacks(&cluster, "k");
@@ -525,7 +525,7 @@ fn rolled_back_fallback_accepts_no_undeliverable_hints() {
         });
     }
     sim(1, |time| async move {
-        let broken = Some(bugs::ROLLED_BACK_NODE_ACTS_AS_FALLBACK);
+        let broken = Some(Bug::RolledBackNodeActsAsFallback);
         assert!(
             !write_survives_fallback_rollback(time, 1, broken).await,
             "the injected bug must leave an undeliverable hint"

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate::kv::{ContextToken, Error, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions};
 use quorate::node::Config;
+use quorate::platform::env::Bug;
 use quorate::platform::transport::CallError;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::protocol::quorum::Level;
@@ -140,7 +141,7 @@ pub(crate) async fn restart_and_converge(cluster: &Cluster) {
 }
 
 /// Returns a flag, and wrappers that drop requests to store a hint while it is set.
-pub(crate) fn hint_dropping(broken: Option<&'static str>) -> (Arc<AtomicBool>, NodeWrappers) {
+pub(crate) fn hint_dropping(broken: Option<Bug>) -> (Arc<AtomicBool>, NodeWrappers) {
     let drop_hints = Arc::new(AtomicBool::new(false));
     let switch = Arc::clone(&drop_hints);
     let wraps = intercepting(broken, move |call| {

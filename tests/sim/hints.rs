@@ -12,7 +12,7 @@ use quorate::dynamo::repair::HINTS_CARRIED;
 use quorate::kv::admin::WorkerCommand;
 use quorate::kv::{ContextToken, ErrorCode, Outcome, ReadOptions, WriteOptions};
 use quorate::node::Config;
-use quorate::platform::env::bugs;
+use quorate::platform::env::Bug;
 use quorate::platform::metrics::HintDropReason;
 use quorate::platform::transport::CallError;
 use quorate::protocol::quorum::Level;
@@ -100,7 +100,7 @@ fn replicas_equal(cluster: &Cluster) -> bool {
 
 /// Writes 300 keys 2,000 times in total while a node is down. Returns whether it catches up, without reads, within a
 /// minute of restarting.
-fn catches_up_after_restart(seed: u64, broken: Option<&'static str>) -> bool {
+fn catches_up_after_restart(seed: u64, broken: Option<Bug>) -> bool {
     sim(seed, |time| async move {
         let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
         let cluster = start_cluster(time, Setup { wraps, ..Setup::new(seed, 3) }, |_| {}).await;
@@ -137,7 +137,7 @@ fn a_node_that_was_down_has_everything_without_a_read() {
 
 #[test]
 fn hints_that_are_not_replayed_are_caught() {
-    assert!(!catches_up_after_restart(1, Some(bugs::SKIP_HINT_REPLAY)));
+    assert!(!catches_up_after_restart(1, Some(Bug::SkipHintReplay)));
 }
 
 /// Drops a client write, and delays the ack of a repair write.
@@ -155,7 +155,7 @@ fn allow_only_slow_repair(call: Call, time: SimTime) -> Response {
 }
 
 /// Overwrites keys continuously during hint replay. Returns whether the replicas converge.
-fn converges_under_overwrites(seed: u64, broken: Option<&'static str>) -> bool {
+fn converges_under_overwrites(seed: u64, broken: Option<Bug>) -> bool {
     sim(seed, |time| async move {
         let off = Arc::new(AtomicBool::new(true));
         let switch = Arc::clone(&off);
@@ -194,7 +194,7 @@ fn write_during_handoff_is_also_delivered() {
 
 #[test]
 fn ack_that_clears_newer_hint_is_caught() {
-    assert!((1..=4).any(|seed| !converges_under_overwrites(seed, Some(bugs::ACK_DELETES_NEWER_HINT))));
+    assert!((1..=4).any(|seed| !converges_under_overwrites(seed, Some(Bug::AckDeletesNewerHint))));
 }
 
 /// Hints for a wiped node's old store go to the current owners. A second node that was down still gets its own hints.

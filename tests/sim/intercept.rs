@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use quorate::platform::env::BoxFuture;
+use quorate::platform::env::{BoxFuture, Bug};
 use quorate::platform::transport::messages::Request;
 use quorate::platform::transport::{CallError, CallResponse, Handler, Hello, Transport};
 use quorate::protocol::types::StoreId;
@@ -73,7 +73,7 @@ pub(crate) fn intercept(
 
 /// Returns wrappers that inject the bug `broken`, and pass every call of every node to `handle`.
 pub(crate) fn intercepting(
-    broken: Option<&'static str>,
+    broken: Option<Bug>,
     handle: impl Fn(Call) -> Response + Send + Sync + 'static,
 ) -> NodeWrappers {
     let handle = Arc::new(handle);

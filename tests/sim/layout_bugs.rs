@@ -1,7 +1,7 @@
 //! A join in which writes reach only some replicas. Each injected bug makes a quorum read miss one.
 
 use quorate::kv::WriteOptions;
-use quorate::platform::env::bugs;
+use quorate::platform::env::Bug;
 use quorate::platform::transport::messages::{Page, ReplyBody, RequestBody};
 use quorate::sim::cluster::{NodeWrappers, Setup};
 
@@ -96,26 +96,26 @@ fn misses_after_two_joins(wraps: NodeWrappers) -> bool {
     })
 }
 
-fn inject(bug: &'static str) -> NodeWrappers {
+fn inject(bug: Bug) -> NodeWrappers {
     NodeWrappers { broken: Some(bug), ..NodeWrappers::default() }
 }
 
 #[test]
 fn a_write_needs_a_quorum_in_the_newest_layout() {
     assert!(!misses_after_the_join(NodeWrappers::default(), false));
-    assert!(misses_after_the_join(inject(bugs::WRITE_IGNORES_NEWEST_LAYOUT), false));
+    assert!(misses_after_the_join(inject(Bug::WriteIgnoresNewestLayout), false));
 }
 
 #[test]
 fn a_write_needs_a_quorum_in_the_older_layout() {
     assert!(!misses_during_the_join(NodeWrappers::default()));
-    assert!(misses_during_the_join(inject(bugs::WRITE_IGNORES_OLDER_LAYOUTS)));
+    assert!(misses_during_the_join(inject(Bug::WriteIgnoresOlderLayouts)));
 }
 
 #[test]
 fn a_write_quorum_includes_owners_that_are_still_syncing() {
     assert!(!misses_after_two_joins(NodeWrappers::default()));
-    assert!(misses_after_two_joins(inject(bugs::WRITE_SKIPS_UNSYNCED_OWNERS)));
+    assert!(misses_after_two_joins(inject(Bug::WriteSkipsUnsyncedOwners)));
 }
 
 #[test]

@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use quorate::dynamo::cluster::{JoinState, ProposalOutcome};
 use quorate::options::{ReadOptions, WriteOptions};
-use quorate::platform::env::{Entropy, bugs};
+use quorate::platform::env::{Bug, Entropy};
 use quorate::platform::transport::CallError;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::protocol::quorum::Level;
@@ -45,7 +45,7 @@ fn sim<F: Future<Output = Vec<Violation>>>(seed: u64, body: impl FnOnce(SimTime)
     time::run(seed, body).unwrap()
 }
 
-fn inject_bug(rule: &'static str) -> NodeWrappers {
+fn inject_bug(rule: Bug) -> NodeWrappers {
     NodeWrappers { broken: Some(rule), ..NodeWrappers::default() }
 }
 
@@ -244,13 +244,7 @@ fn former_owner_ack_must_not_count_toward_new_layout_quorum() {
             |w, chain| leaves(w, chain, &[4]),
         )
     };
-    assert_bug_caught(
-        23,
-        "count an ex-owner",
-        &inject_bug(bugs::FORMER_OWNER_ACK_COUNTS),
-        &["stale", "lost"],
-        scenario,
-    );
+    assert_bug_caught(23, "count an ex-owner", &inject_bug(Bug::FormerOwnerAckCounts), &["stale", "lost"], scenario);
 }
 
 #[test]
@@ -262,7 +256,7 @@ fn each_layout_quorum_must_use_its_own_n() {
     assert_bug_caught(
         22,
         "count n by the wrong layout",
-        &inject_bug(bugs::QUORUM_USES_OLDEST_N),
+        &inject_bug(Bug::QuorumUsesOldestN),
         &["stale", "lost"],
         scenario,
     );
@@ -308,7 +302,7 @@ fn sources_on_old_layout(seed: u64, wraps: NodeWrappers) -> Vec<Violation> {
 
 #[test]
 fn transfer_must_wait_for_source_to_ack_layout() {
-    let bug = inject_bug(bugs::TRANSFER_BEFORE_LAYOUT_ACK);
+    let bug = inject_bug(Bug::TransferBeforeLayoutAck);
     assert_bug_caught(68, "stream before drain", &bug, &["stale", "lost"], sources_on_old_layout);
 }
 
@@ -335,7 +329,7 @@ fn wiped(seed: u64, wraps: NodeWrappers) -> Vec<Violation> {
 
 #[test]
 fn new_store_must_sync_before_serving_reads() {
-    let bug = inject_bug(bugs::CLAIM_SYNCED_BEFORE_TRANSFER);
+    let bug = inject_bug(Bug::ClaimSyncedBeforeTransfer);
     assert_bug_caught(10, "let a wiped store vote", &bug, &["stale", "lost"], wiped);
 }
 

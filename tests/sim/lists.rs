@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use quorate::kv::{
     Error, ErrorCode, KeyPage, Kv, Lifetime, ListCursor, ListOptions, Pages, ReadOptions, RepairMode, WriteOptions,
 };
-use quorate::platform::env::bugs;
+use quorate::platform::env::Bug;
 use quorate::protocol::quorum::Level;
 use quorate::protocol::ring::Layout;
 use quorate::protocol::types::{Bucket, Key, ObjectId};
@@ -230,7 +230,7 @@ fn gaps_are_exactly_the_partitions_with_too_few_live_owners() {
 
 #[test]
 fn unreported_gap_is_caught() {
-    let bug = NodeWrappers { broken: Some(bugs::LIST_HIDES_GAPS), ..NodeWrappers::default() };
+    let bug = NodeWrappers { broken: Some(Bug::ListHidesGaps), ..NodeWrappers::default() };
     let problems = gap_report_errors(1, bug);
     assert!(problems.iter().any(|problems| problems.contains("reported {}")), "injected bug not caught: {problems:?}");
 }

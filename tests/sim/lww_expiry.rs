@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate::kv::Lifetime;
 use quorate::options::WriteOptions;
-use quorate::platform::env::unstable::EXPIRE_LWW_ALONE;
+use quorate::platform::env::Bug;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::time::SimTime;
 use quorate::{Kv as _, Level};
@@ -16,7 +16,7 @@ use crate::world::{World, id};
 const BUCKET: &str = "sessions";
 const MINUTE: Duration = Duration::from_secs(60);
 
-async fn start(time: SimTime, broken: Option<&'static str>) -> World {
+async fn start(time: SimTime, broken: Option<Bug>) -> World {
     let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
     let setup = Setup { wraps, hints: false, linger: Some(10 * SECOND), ..Setup::new(1, 3) };
     let world = World::of(time, setup).await;
@@ -51,7 +51,7 @@ async fn first_read(world: &World, machine: usize) -> String {
 }
 
 /// Returns what quorum reads give once the only replica of the older value is back.
-async fn reads_after_expiry(time: SimTime, broken: Option<&'static str>) -> Vec<String> {
+async fn reads_after_expiry(time: SimTime, broken: Option<Bug>) -> Vec<String> {
     let world = start(time, broken).await;
     world.isolate(&[2]).await;
     let options = WriteOptions { w: Level::One, ..WriteOptions::default() };
@@ -74,7 +74,7 @@ async fn reads_after_expiry(time: SimTime, broken: Option<&'static str>) -> Vec<
 #[test]
 fn older_value_does_not_return_after_the_newer_one_expires() {
     assert_eq!(sim(1, |time| reads_after_expiry(time, None)), [""; 6]);
-    assert!(sim(1, |time| reads_after_expiry(time, Some(EXPIRE_LWW_ALONE))).contains(&"old".to_owned()));
+    assert!(sim(1, |time| reads_after_expiry(time, Some(Bug::ExpireLwwAlone))).contains(&"old".to_owned()));
 }
 
 #[test]

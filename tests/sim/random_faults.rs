@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use quorate::platform::env::unstable::NO_SHORT_READ_PATH;
+use quorate::platform::env::rare_paths::NO_SHORT_READ_PATH;
 use quorate::sim::drive::{Options, Report, RunScenario, run, run_with_batches};
 use quorate::sim::history::{self, Event, Line};
 use quorate::sim::tally::SimStats;

@@ -9,8 +9,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate::listing::{KeyView, ListOptions, ListRange};
 use quorate::options::{ReadOptions, WriteOptions};
-use quorate::platform::env::Entropy;
-use quorate::platform::env::unstable::RANGE_TRUSTS_ONE_REPLY;
+use quorate::platform::env::{Bug, Entropy};
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::Batcher;
 use quorate::sim::cluster::{NodeWrappers, Setup};
@@ -170,7 +169,7 @@ async fn disturb(world: &World, entropy: &Entropy) {
 }
 
 /// Returns the keys on which a range at level `r` has missed an acknowledged write or delete.
-fn violations(seed: u64, mode: &'static str, r: Level, broken: Option<&'static str>) -> Vec<String> {
+fn violations(seed: u64, mode: &'static str, r: Level, broken: Option<Bug>) -> Vec<String> {
     sim(seed, |time| async move {
         let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
         let setup = Setup { wraps, partitions: 16, linger: Some(SECOND), ..Setup::new(seed, 4) };
@@ -258,7 +257,7 @@ fn range_in_a_group_has_every_acknowledged_write_under_faults() {
 
 #[test]
 fn range_misses_writes_if_it_trusts_one_reply_or_asks_one_replica() {
-    for (r, bug) in [(Level::Quorum, Some(RANGE_TRUSTS_ONE_REPLY)), (Level::One, None)] {
+    for (r, bug) in [(Level::Quorum, Some(Bug::RangeTrustsOneReply)), (Level::One, None)] {
         assert!((1..=4).any(|seed| !violations(seed, "siblings", r, bug).is_empty()), "{r} {bug:?}");
     }
 }

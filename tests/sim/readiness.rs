@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::kv::{ReadOptions, WriteOptions};
-use quorate::platform::env::bugs;
+use quorate::platform::env::Bug;
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::sim::net::{CrashKind, Link};
 
@@ -85,7 +85,7 @@ async fn restart_each(cluster: &Cluster, restart: Restart) -> Result<(), String>
 }
 
 /// Restarts every node while clients use the ready ones. Returns the first failed request, lost write or stuck node.
-fn rolling_restart(seed: u64, nodes: usize, restart: Restart, bug: Option<&'static str>) -> Result<(), String> {
+fn rolling_restart(seed: u64, nodes: usize, restart: Restart, bug: Option<Bug>) -> Result<(), String> {
     sim(seed, |time| async move {
         let mut setup = Setup::new(seed, nodes);
         setup.wraps.broken = bug;
@@ -144,17 +144,17 @@ fn rolling_restart_fails_no_request_and_loses_no_write() {
 #[test]
 fn rolling_restart_needs_every_rule() {
     for (bug, nodes, restart, first_seed) in [
-        (bugs::READY_BEFORE_COUNTED, 3, Restart::Intact, 25),
-        (bugs::READY_WITHOUT_CONTACT_GRACE, 3, Restart::BrieflyCut, 1),
-        (bugs::READY_WHILE_UNSYNCED, 3, Restart::RolledBack, 1),
-        (bugs::READY_WHILE_REBUILDING, 3, Restart::Wiped, 1),
-        (bugs::READY_BEFORE_VOTING, 3, Restart::Wiped, 1),
-        (bugs::STOP_WITHOUT_NOTICE, 5, Restart::Intact, 1),
+        (Bug::ReadyBeforeCounted, 3, Restart::Intact, 25),
+        (Bug::ReadyWithoutContactGrace, 3, Restart::BrieflyCut, 1),
+        (Bug::ReadyWhileUnsynced, 3, Restart::RolledBack, 1),
+        (Bug::ReadyWhileRebuilding, 3, Restart::Wiped, 1),
+        (Bug::ReadyBeforeVoting, 3, Restart::Wiped, 1),
+        (Bug::StopWithoutNotice, 5, Restart::Intact, 1),
     ] {
         let caught = search_seeds(first_seed, 100)
             .find_map(|seed| Some((seed, rolling_restart(seed, nodes, restart, Some(bug)).err()?)));
         let (seed, failure) = caught.unwrap_or_else(|| panic!("no seed fails with the bug {bug:?}"));
-        eprintln!("{bug}: seed {seed}: {failure}");
+        eprintln!("{bug:?}: seed {seed}: {failure}");
     }
 }
 

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use prost::Message as _;
 use quorate::kv::admin::Reachability;
 use quorate::kv::{Error, Kv, KvWrapper, ReadAnswer, ReadOptions, WriteAnswer, WriteOptions, WriteRequest};
-use quorate::platform::env::{BoxFuture, Entropy, bugs};
+use quorate::platform::env::{BoxFuture, Bug, Entropy};
 use quorate::platform::transport::messages::ReplyBody;
 use quorate::protocol::quorum::Level;
 use quorate::protocol::types::ObjectId;
@@ -111,7 +111,7 @@ fn record_crosses_once() {
 fn without_relays_the_record_crosses_once_for_each_replica() {
     sim(1, |time| async move {
         let wan = Arc::new(Wan::default());
-        let cluster = two_regions(time, 1, NodeWrappers { broken: Some(bugs::SKIP_RELAYS), ..wan.wrappers() }).await;
+        let cluster = two_regions(time, 1, NodeWrappers { broken: Some(Bug::SkipRelays), ..wan.wrappers() }).await;
         let amplification = wan.amplification(&cluster).await;
         assert!((3.0..3.3).contains(&amplification), "{amplification}");
         cluster.end();
@@ -120,7 +120,7 @@ fn without_relays_the_record_crosses_once_for_each_replica() {
 
 #[test]
 fn each_quorum_survives_a_failed_relay_only_with_direct_sends() {
-    for broken in [None, Some(bugs::SKIP_RELAY_FALLBACK)] {
+    for broken in [None, Some(Bug::SkipRelayFallback)] {
         sim(2, |time| async move {
             let cluster = two_regions(time, 2, NodeWrappers { broken, ..NodeWrappers::default() }).await;
             cluster.crash(us_owners(&cluster)[0], CrashKind::Killed);

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use quorate::kv::admin::{Precondition, PurgeOptions};
 use quorate::kv::{Error, ErrorCode, ReadOptions, WriteOptions};
+use quorate::platform::env::Bug;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::protocol::quorum::Level;
 use quorate::protocol::types::Bucket;
@@ -186,7 +187,7 @@ fn quorum_read_sees_a_write_that_raced_with_the_creation() {
 }
 
 /// Cuts off one owner of a key before the change, and another once it has confirmed that the bucket is empty.
-async fn old_replicas_do_not_report_a_new_key_as_missing(time: SimTime, broken: Option<&'static str>) -> bool {
+async fn old_replicas_do_not_report_a_new_key_as_missing(time: SimTime, broken: Option<Bug>) -> bool {
     let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
     let world = start(time, Setup { wraps, partitions: 64, ..Setup::new(1, MEMBERS) }).await;
     let owners = |key: &str| world.owners(&id(BUCKET, key));
@@ -215,7 +216,7 @@ async fn old_replicas_do_not_report_a_new_key_as_missing(time: SimTime, broken: 
 }
 
 needs! {
-    old_replicas_do_not_report_a_new_key_as_missing: IGNORE_FENCE;
+    old_replicas_do_not_report_a_new_key_as_missing: Bug::IgnoreFence;
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::kv::ErrorReason;
 use quorate::options::{WriteOptions, WriteRequest};
-use quorate::platform::env::unstable;
+use quorate::platform::env::Bug;
 use quorate::platform::transport::CallError;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::{NodeWrappers, Setup};
@@ -21,8 +21,6 @@ use tokio::sync::oneshot;
 use crate::harness::{SECOND, sim};
 use crate::intercept::{Call, intercepting};
 use crate::world::{World, id};
-
-type Bug = Option<&'static str>;
 
 const WINDOW: Duration = Duration::from_secs(600);
 /// More writes than any key remembers.
@@ -86,7 +84,7 @@ fn key() -> ObjectId {
     id("b", "k")
 }
 
-fn with_bug(broken: Bug) -> NodeWrappers {
+fn with_bug(broken: Option<Bug>) -> NodeWrappers {
     NodeWrappers { broken, ..NodeWrappers::default() }
 }
 
@@ -121,12 +119,12 @@ fn is_replication(request: &RequestBody) -> bool {
 }
 
 /// Checks that a scenario holds, and that it fails with the bug.
-fn assert_needs_rule(what: impl std::fmt::Debug, bug: &'static str, holds: impl Fn(Bug) -> bool) {
+fn assert_needs_rule(what: impl std::fmt::Debug, bug: Bug, holds: impl Fn(Option<Bug>) -> bool) {
     assert!(holds(None), "{what:?} fails");
-    assert!(!holds(Some(bug)), "{what:?} does not detect {bug}");
+    assert!(!holds(Some(bug)), "{what:?} does not detect {bug:?}");
 }
 
-async fn forgotten_retry_is_refused(time: SimTime, kind: Kind, bug: Bug) -> bool {
+async fn forgotten_retry_is_refused(time: SimTime, kind: Kind, bug: Option<Bug>) -> bool {
     let (world, machines @ [first, ..]) = start(time, kind, with_bug(bug)).await;
     let began = time.now();
     let retry = |number| kind.write(number).with_retry_age(Duration::from_micros(time.now() - began));
@@ -158,7 +156,7 @@ async fn forgotten_retry_is_refused(time: SimTime, kind: Kind, bug: Bug) -> bool
 fn retry_that_its_key_may_have_forgotten_is_not_applied() {
     for kind in Kind::ALL {
         let holds = |bug| sim(1, |time| Box::pin(forgotten_retry_is_refused(time, kind, bug)));
-        assert_needs_rule(kind, unstable::IGNORE_RETRY_AGE, holds);
+        assert_needs_rule(kind, Bug::IgnoreRetryAge, holds);
     }
 }
 
@@ -192,7 +190,7 @@ fn transaction_without_a_receipt_applies_only_within_the_window() {
         assert_eq!(transact(WINDOW).await, Ok(true));
         world.read(first, key()).await.unwrap() == "1"
     };
-    assert_needs_rule("a transaction", unstable::IGNORE_RETRY_AGE, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
+    assert_needs_rule("a transaction", Bug::IgnoreRetryAge, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
 }
 
 /// The proposer's reply is lost, and the node that received the request turns to the next owner.
@@ -222,7 +220,7 @@ fn node_does_not_repeat_a_forgotten_operation_at_another_proposer() {
         let (result, ()) = tokio::join!(submit(&world, other, request), meanwhile);
         is_too_old(&result) && world.read(other, key()).await.unwrap() == (OTHERS + 1).to_string()
     };
-    assert_needs_rule("a lost reply", unstable::IGNORE_RETRY_AGE, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
+    assert_needs_rule("a lost reply", Bug::IgnoreRetryAge, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
 }
 
 #[test]
@@ -238,7 +236,7 @@ fn first_attempt_that_arrives_after_its_retry_was_forgotten_is_not_applied() {
         time.sleep(15 * SECOND).await;
         world.read(first, key()).await.unwrap() == OTHERS.to_string()
     };
-    assert_needs_rule("a late write", unstable::IGNORE_RETRY_AGE, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
+    assert_needs_rule("a late write", Bug::IgnoreRetryAge, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
 }
 
 #[test]
@@ -256,7 +254,7 @@ fn first_attempt_that_waited_for_a_paused_node_finds_its_retry() {
         let (result, ()) = tokio::join!(submit(&world, other, Kind::Lww.write(0)), meanwhile);
         result == Ok(true) && world.read(first, key()).await.unwrap() == OTHERS.to_string()
     };
-    assert_needs_rule("a pause", unstable::IGNORE_RETRY_AGE, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
+    assert_needs_rule("a pause", Bug::IgnoreRetryAge, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
 }
 
 #[test]
@@ -272,7 +270,7 @@ fn retry_is_not_applied_to_a_copy_that_could_not_be_brought_up_to_date() {
         retried.is_err() && world.read(first, key()).await.unwrap() == "1"
     };
     let holds = |bug| sim(1, |time| Box::pin(scenario(time, bug)));
-    assert_needs_rule("a failed read", unstable::WRITE_AFTER_FAILED_READ, holds);
+    assert_needs_rule("a failed read", Bug::WriteAfterFailedRead, holds);
 }
 
 #[test]
@@ -301,7 +299,7 @@ fn first_attempt_that_was_cut_off_is_cancelled_after_the_log_has_filled() {
             assert_eq!(world.read(first, key()).await.unwrap(), merged);
             merged == (OTHERS + 1).to_string()
         };
-        assert_needs_rule(skew_ms, unstable::IGNORE_RETRY_AGE, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
+        assert_needs_rule(skew_ms, Bug::IgnoreRetryAge, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
     }
 }
 
@@ -332,7 +330,7 @@ fn busy_key_remembers_a_retry_when_all_nodes_restart() {
             }
             late_copy_changes_nothing(&world, kind, &machines).await
         };
-        assert_needs_rule(kind, unstable::IGNORE_RETRY_AGE, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
+        assert_needs_rule(kind, Bug::IgnoreRetryAge, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
     }
 }
 
@@ -345,7 +343,7 @@ fn repeat_of_a_first_attempt_that_a_busy_key_has_forgotten_is_refused() {
             write_others(&world, machines[1], kind).await;
             late_copy_changes_nothing(&world, kind, &machines).await
         };
-        assert_needs_rule(kind, unstable::IGNORE_RETRY_AGE, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
+        assert_needs_rule(kind, Bug::IgnoreRetryAge, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
     }
 }
 
@@ -364,7 +362,7 @@ fn owner_that_was_cut_off_asks_for_the_requests_that_it_has_missed() {
                 late_copy_changes_nothing(&world, kind, &[first]).await
             };
             let holds = |bug| sim(1, |time| Box::pin(scenario(time, bug)));
-            assert_needs_rule((kind, delay), unstable::IGNORE_RETRY_AGE, holds);
+            assert_needs_rule((kind, delay), Bug::IgnoreRetryAge, holds);
         }
     }
 }
@@ -380,7 +378,7 @@ fn late_copy_does_not_undo_a_purge() {
             time.sleep(5 * SECOND).await;
             late_copy_changes_nothing(&world, kind, &machines).await
         };
-        assert_needs_rule(kind, unstable::IGNORE_RETRY_AGE, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
+        assert_needs_rule(kind, Bug::IgnoreRetryAge, |bug| sim(1, |time| Box::pin(scenario(time, bug))));
     }
 }
 
@@ -519,7 +517,7 @@ fn late_copy_of_a_rejected_write_does_not_apply_to_a_later_value() {
         if kind == Kind::Linearizable {
             assert!(holds(None))
         } else {
-            assert_needs_rule(kind, unstable::IGNORE_RETRY_AGE, holds)
+            assert_needs_rule(kind, Bug::IgnoreRetryAge, holds)
         }
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate::dynamo::repair::Report;
 use quorate::kv::WriteOptions;
 use quorate::kv::admin::{RepairRequest, WorkerCommand};
-use quorate::platform::env::bugs;
+use quorate::platform::env::Bug;
 use quorate::platform::storage::Keyspace;
 use quorate::protocol::quorum::Level;
 use quorate::protocol::types::{Bucket, Key, ObjectId, PartitionId};
@@ -291,7 +291,7 @@ fn a_clock_that_was_ahead_does_not_put_off_the_next_scrub() {
 #[test]
 fn a_scrub_that_skips_what_it_cannot_read_is_caught() {
     sim(1, |time| async move {
-        let wraps = NodeWrappers { broken: Some(bugs::SCRUB_IGNORES_DAMAGE), ..NodeWrappers::default() };
+        let wraps = NodeWrappers { broken: Some(Bug::ScrubIgnoresDamage), ..NodeWrappers::default() };
         let cluster = populated_cluster(time, Setup { wraps, ..Setup::new(1, 3) }).await;
         let key = stored(&cluster, 1)[20].clone();
         assert!(cluster.damage_entry(1, Keyspace::Objects, &key));

@@ -10,7 +10,7 @@ use quorate::kv::{
     WriteRequest,
 };
 use quorate::node::Node;
-use quorate::platform::env::{BoxFuture, bugs};
+use quorate::platform::env::{BoxFuture, Bug};
 use quorate::protocol::quorum::Level;
 use quorate::protocol::types::{Bucket, ObjectId};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup, TokenDecoder};
@@ -332,6 +332,6 @@ fn write_ignoring_session_token_is_caught() {
 
 #[test]
 fn a_read_that_does_not_widen_is_caught() {
-    let narrow = NodeWrappers { broken: Some(bugs::SESSION_READ_SKIPS_OWNERS), ..NodeWrappers::default() };
+    let narrow = NodeWrappers { broken: Some(Bug::SessionReadSkipsOwners), ..NodeWrappers::default() };
     assert_bug_caught("it stops at R", &narrow, &RULES);
 }

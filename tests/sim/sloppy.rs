@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use quorate::kv::{ErrorCode, Outcome, WriteOptions};
 use quorate::node::Config;
-use quorate::platform::env::bugs;
+use quorate::platform::env::Bug;
 use quorate::platform::storage::Keyspace;
 use quorate::protocol::quorum::{Level, Role};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
@@ -250,7 +250,7 @@ fn near_the_limit_a_write_is_refused_before_anything_is_sent() {
 }
 
 /// Overfills hint storage faster than heartbeats can report it. Returns whether all acknowledged writes survive.
-fn writes_survive_hint_overflow(seed: u64, broken: Option<&'static str>) -> bool {
+fn writes_survive_hint_overflow(seed: u64, broken: Option<Bug>) -> bool {
     sim(seed, |time| async move {
         let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
         let cluster = start_cluster(time, Setup { wraps, ..Setup::new(seed, 5) }, small_hint_limit).await;
@@ -280,11 +280,11 @@ fn quorum_counted_hints_are_never_evicted() {
 
 #[test]
 fn a_hint_that_is_acknowledged_and_not_kept_is_caught() {
-    assert!(!writes_survive_hint_overflow(1, Some(bugs::ACK_DROPPED_HINT)));
+    assert!(!writes_survive_hint_overflow(1, Some(Bug::AckDroppedHint)));
 }
 
 /// Writes at W = 2 with all owners down and only one usable fallback. Returns whether the write is acknowledged.
-fn one_fallback_satisfies_quorum(seed: u64, broken: Option<&'static str>) -> bool {
+fn one_fallback_satisfies_quorum(seed: u64, broken: Option<Bug>) -> bool {
     sim(seed, |time| async move {
         let (drop_hints, wraps) = hint_dropping(broken);
         let cluster = start_cluster(time, Setup { wraps, ..Setup::new(seed, 5) }, |_, _| {}).await;
@@ -311,5 +311,5 @@ fn a_fallback_counts_for_one_owner() {
 
 #[test]
 fn a_fallback_that_counts_for_two_owners_is_caught() {
-    assert!(one_fallback_satisfies_quorum(1, Some(bugs::FALLBACK_COUNTS_TWICE)));
+    assert!(one_fallback_satisfies_quorum(1, Some(Bug::FallbackCountsTwice)));
 }

@@ -11,7 +11,7 @@ use quorate::dynamo::replica::name_of;
 use quorate::kv::admin::layouts::{CommitRequest, PlanRequest};
 use quorate::kv::admin::{BucketSpec, Precondition, WorkerCommand};
 use quorate::kv::{ErrorCode, Outcome, ReadOptions, WriteOptions};
-use quorate::platform::env::bugs;
+use quorate::platform::env::Bug;
 use quorate::platform::storage::Durability;
 use quorate::platform::transport::messages::gc::GcRequest;
 use quorate::protocol::gc::Epoch;
@@ -228,7 +228,7 @@ fn node_is_not_clear_of_a_partition_that_it_holds_in_an_older_live_layout() {
 
 /// Makes a fallback leave while it has the only copy of a write and hint replay is paused. Returns whether the write
 /// survives.
-fn hint_survives_leave(seed: u64, broken: Option<&'static str>) -> bool {
+fn hint_survives_leave(seed: u64, broken: Option<Bug>) -> bool {
     sim(seed, |time| async move {
         let (drop_hints, wraps) = hint_dropping(broken);
         let cluster = start_cluster(time, Setup { wraps, ..Setup::new(seed, 5) }, |_, _| {}).await;
@@ -272,12 +272,12 @@ fn leaving_node_delivers_hints_first() {
 
 #[test]
 fn leaving_with_undelivered_hints_is_caught() {
-    assert!(!hint_survives_leave(1, Some(bugs::LEAVE_WITH_PENDING_HINTS)));
+    assert!(!hint_survives_leave(1, Some(Bug::LeaveWithPendingHints)));
 }
 
 /// Makes a fallback leave while its hint's target and another owner are dead, then skips both. Returns whether the
 /// leave completes.
-fn leave_completes_after_skips(seed: u64, broken: Option<&'static str>) -> bool {
+fn leave_completes_after_skips(seed: u64, broken: Option<Bug>) -> bool {
     sim(seed, |time| async move {
         let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
         let cluster = start_cluster(time, Setup { wraps, ..Setup::new(seed, 7) }, |_, _| {}).await;
@@ -320,7 +320,7 @@ fn hints_for_removed_owner_go_to_remaining_owners() {
 
 #[test]
 fn hints_cycling_between_removed_owners_are_caught() {
-    assert!(!leave_completes_after_skips(1, Some(bugs::HINT_REMOVED_STORES)));
+    assert!(!leave_completes_after_skips(1, Some(Bug::HintRemovedStores)));
 }
 
 /// Returns the keys for which node `machine` stores hints for `owner`.
@@ -333,7 +333,7 @@ async fn hinted_keys(cluster: &Cluster, machine: usize, owner: StoreId) -> Vec<S
 
 /// Moves keys away from an owner that the hint holder cannot reach. Returns whether their hints stop waiting for that
 /// owner.
-fn hints_follow_ownership(seed: u64, broken: Option<&'static str>) -> bool {
+fn hints_follow_ownership(seed: u64, broken: Option<Bug>) -> bool {
     sim(seed, |time| async move {
         let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
         let cluster =
@@ -401,11 +401,11 @@ fn hints_for_former_owner_go_to_current_owners() {
 
 #[test]
 fn hints_waiting_for_former_owner_are_caught() {
-    assert!(!hints_follow_ownership(1, Some(bugs::KEEP_HINTS_FOR_FORMER_OWNER)));
+    assert!(!hints_follow_ownership(1, Some(Bug::KeepHintsForFormerOwner)));
 }
 
 /// Purges a bucket that has hints for down owners. Returns whether those hints are dropped.
-fn hints_dropped_by_purge(seed: u64, broken: Option<&'static str>) -> bool {
+fn hints_dropped_by_purge(seed: u64, broken: Option<Bug>) -> bool {
     sim(seed, |time| async move {
         let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
         let cluster = start_cluster(time, Setup { wraps, ..Setup::new(seed, 5) }, |_, _| {}).await;
@@ -442,11 +442,11 @@ fn purge_drops_hints() {
 
 #[test]
 fn hints_surviving_purge_are_caught() {
-    assert!(!hints_dropped_by_purge(1, Some(bugs::KEEP_HINTS_FOR_FORMER_OWNER)));
+    assert!(!hints_dropped_by_purge(1, Some(Bug::KeepHintsForFormerOwner)));
 }
 
 /// Delivers a flushed hint under `Durability::Os`, then cuts power to all owners. Returns whether the write survives.
-fn handoff_survives_power_loss(seed: u64, broken: Option<&'static str>) -> bool {
+fn handoff_survives_power_loss(seed: u64, broken: Option<Bug>) -> bool {
     sim(seed, |time| async move {
         let (drop_hints, wraps) = hint_dropping(broken);
         let setup = Setup { wraps, durability: Durability::Os, ..Setup::new(seed, 5) };
@@ -482,13 +482,13 @@ fn durable_hint_is_flushed_by_receiving_owner() {
 
 #[test]
 fn deleting_hint_before_owner_flushes_is_caught() {
-    let broken = Some(bugs::REPLAY_SKIPS_FLUSH);
+    let broken = Some(Bug::ReplaySkipsFlush);
     assert!((1..=20).any(|seed| !handoff_survives_power_loss(seed, broken)), "injected bug not caught");
 }
 
 /// Turns a fallback with a hinted object into an owner, which then records a key-only hint for the same key and target.
 /// Returns whether the second write is delivered without anti-entropy.
-fn both_hint_kinds_delivered(seed: u64, broken: Option<&'static str>) -> bool {
+fn both_hint_kinds_delivered(seed: u64, broken: Option<Bug>) -> bool {
     sim(seed, |time| async move {
         let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
         let cluster = start_cluster(time, Setup { wraps, ..Setup::new(seed, 5) }, |_, _| {}).await;
@@ -537,7 +537,7 @@ fn key_hint_is_delivered_along_with_object_hint() {
 
 #[test]
 fn key_hint_cleared_with_object_hint_is_caught() {
-    assert!(!both_hint_kinds_delivered(1, Some(bugs::REPLAY_OMITS_LOCAL_OBJECT)));
+    assert!(!both_hint_kinds_delivered(1, Some(Bug::ReplayOmitsLocalObject)));
 }
 
 /// Each of two regions has three owners and one fallback.

@@ -11,7 +11,7 @@ use quorate::dynamo::replica::name_of;
 use quorate::kv::admin::SnapshotRequest;
 use quorate::kv::admin::layouts::{CommitRequest, OperationView, PlanRequest};
 use quorate::kv::{Kv as _, ReadOptions, WriteOptions};
-use quorate::platform::env::{Tasks, bugs};
+use quorate::platform::env::{Bug, Tasks};
 use quorate::platform::transport::CallResponse;
 use quorate::platform::transport::messages::snapshot::{SnapshotRequestStep, SnapshotStepReply};
 use quorate::platform::transport::messages::{Reply, ReplyBody, RequestBody};
@@ -35,7 +35,7 @@ use crate::sweep::scenario_seeds;
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 const LINGER: Duration = Duration::from_secs(3);
-const OPEN_ROUND: &str = bugs::DELETE_DURING_SNAPSHOT;
+const OPEN_ROUND: Bug = Bug::DeleteDuringSnapshot;
 
 /// Addresses of the members whose snapshot copy step is stalled.
 #[derive(Clone, Default)]
@@ -66,7 +66,7 @@ fn stall_copy(mut call: Call, stalled: &StalledMembers) -> Response {
     })
 }
 
-pub(crate) async fn bootstrap(time: SimTime, setup: Setup, broken: Option<&'static str>) -> (Cluster, StalledMembers) {
+pub(crate) async fn bootstrap(time: SimTime, setup: Setup, broken: Option<Bug>) -> (Cluster, StalledMembers) {
     let late = StalledMembers::default();
     let held = late.clone();
     let wraps = intercepting(broken, move |call| stall_copy(call, &held));
@@ -273,7 +273,7 @@ fn holds(cluster: &Cluster, machine: usize, key: &str) -> bool {
 
 /// Snapshots one owner before it receives a delete, and the others after the tombstone is due for GC. Returns the
 /// values in the restored cluster, or `None` if it does not become healthy.
-async fn restore_after_missed_delete(time: SimTime, broken: Option<&'static str>) -> Option<Vec<Bytes>> {
+async fn restore_after_missed_delete(time: SimTime, broken: Option<Bug>) -> Option<Vec<Bytes>> {
     let (cluster, late) = bootstrap(time, Setup { hints: false, ..Setup::new(3, 3) }, broken).await;
     let all = || WriteOptions { w: Level::All, ..WriteOptions::default() };
     cluster.kv(0).unwrap().put(id("k"), "old".into(), all()).await.unwrap();
@@ -315,7 +315,7 @@ fn snapshot_pauses_tombstone_gc() {
 
 /// Hands off a write stored only as hints after the owners are snapshotted but before the hint holders are. Returns the
 /// values in the restored cluster.
-async fn restore_after_handoff(time: SimTime, broken: Option<&'static str>) -> Vec<Bytes> {
+async fn restore_after_handoff(time: SimTime, broken: Option<Bug>) -> Vec<Bytes> {
     let (cluster, late) = bootstrap(time, Setup::new(4, 5), broken).await;
     let node = cluster.node(0).unwrap();
     let owners = node.owners(&id("k")).unwrap();

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use quorate::kv::Update;
 use quorate::options::{Lifetime, ReadOptions, WriteOptions, WriteRequest};
+use quorate::platform::env::Bug;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::protocol::causality::decode_object;
 use quorate::sim::cluster::{NodeWrappers, Setup};
@@ -15,12 +16,10 @@ use serde_json::{Value, json};
 use crate::harness::{SECOND, kill_and_wait, sim};
 use crate::world::{World, id, needs};
 
-type Bug = Option<&'static str>;
-
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Starts four nodes. Returns the owners of the key in order, and then the other node.
-async fn start(time: SimTime, settings: Value, broken: Bug) -> (World, [usize; 4]) {
+async fn start(time: SimTime, settings: Value, broken: Option<Bug>) -> (World, [usize; 4]) {
     let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
     let world = World::of(time, Setup { wraps, partitions: 8, lag: 0.0, ..Setup::new(1, 4) }).await;
     world.cluster.disable_rare_paths();
@@ -54,7 +53,7 @@ fn count_siblings(world: &World, machine: usize) -> usize {
 }
 
 /// Starts a touch at each moment of an update, through each pair of nodes.
-async fn touch_survives_a_concurrent_update(time: SimTime, bug: Bug) -> bool {
+async fn touch_survives_a_concurrent_update(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, _) = start(time, json!({"r": "quorum"}), bug).await;
     let step = Duration::from_millis(2);
     for (from, to) in (0..4).flat_map(|from| (0..4).map(move |to| (from, to))).filter(|(from, to)| from != to) {
@@ -108,7 +107,7 @@ fn concurrent_put_does_not_shorten_the_life_of_an_update() {
     }
 }
 
-async fn full_key_keeps_a_value_whose_touch_it_missed(time: SimTime, bug: Bug) -> bool {
+async fn full_key_keeps_a_value_whose_touch_it_missed(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [first, _, third, _]) = start(time, json!({"max_siblings": 2}), bug).await;
     let put = |value: &'static str| WriteRequest::put(key(), value);
     write(&world, first, put("touched"), Level::All, 2 * SECOND).await.unwrap();
@@ -123,7 +122,7 @@ async fn full_key_keeps_a_value_whose_touch_it_missed(time: SimTime, bug: Bug) -
     is_refused && world.read(third, key()).await.unwrap() == "second+touched"
 }
 
-async fn counter_keeps_the_shares_whose_touch_it_missed(time: SimTime, bug: Bug) -> bool {
+async fn counter_keeps_the_shares_whose_touch_it_missed(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [first, _, third, _]) = start(time, json!({"mode": "counter"}), bug).await;
     let add = |amount| WriteRequest::increment(key(), amount).keeping_ttl();
     write(&world, first, add(1), Level::All, 2 * SECOND).await.unwrap();
@@ -143,9 +142,9 @@ async fn counter_keeps_the_shares_whose_touch_it_missed(time: SimTime, bug: Bug)
 }
 
 needs! {
-    touch_survives_a_concurrent_update: TOUCH_SKIPS_FIRST_OWNER;
-    full_key_keeps_a_value_whose_touch_it_missed: UPDATE_TRUSTS_LOCAL_EXPIRY;
-    counter_keeps_the_shares_whose_touch_it_missed: UPDATE_TRUSTS_LOCAL_EXPIRY;
+    touch_survives_a_concurrent_update: Bug::TouchSkipsFirstOwner;
+    full_key_keeps_a_value_whose_touch_it_missed: Bug::UpdateTrustsLocalExpiry;
+    counter_keeps_the_shares_whose_touch_it_missed: Bug::UpdateTrustsLocalExpiry;
 }
 
 #[test]

@@ -193,10 +193,9 @@ impl Drop for World {
 
 /// Defines a test that a scenario holds, and that it fails with each of the listed bugs.
 macro_rules! needs {
-    ($($scenario:ident: $($bug:ident),+;)+) => {
+    ($($scenario:ident: $($bug:path),+;)+) => {
         mod holds_only_with_its_rules {
-            #[allow(unused_imports, reason = "a table may name only one kind of bug")]
-            use quorate::platform::env::{bugs::*, unstable::*};
+            use super::Bug;
 
             $(#[test]
             fn $scenario() {

@@ -18,7 +18,7 @@ use tracing::{error, info, warn};
 use super::consensus::{RPC_TIMEOUT, reply_if_closed};
 use super::layout_manager::{LayoutManager, LocalProgress, POLL_INTERVAL};
 use crate::dynamo::replica::{ReplicaError, WriteBlockReason};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::platform::env::join::join_all;
 use crate::platform::storage::{Keyspace, meta_keys};
 use crate::platform::transport::messages::layouts::{AbortProposalsRequest, WirePaxosReply as WireReply};
@@ -57,8 +57,8 @@ impl LayoutManager {
 
     /// Returns whether a rollback may have erased this store's Paxos promises.
     pub(super) fn needs_acceptor_recovery(&self) -> Result<bool, ReplicaError> {
-        let breaks = self.inner.env.buggify.breaks(bugs::SKIP_ACCEPTOR_RECOVERY);
-        Ok(!breaks && self.inner.replica.upkeep().needs_rollback_recovery()?)
+        let skips = self.inner.env.buggify.injects(Bug::SkipAcceptorRecovery);
+        Ok(!skips && self.inner.replica.upkeep().needs_rollback_recovery()?)
     }
 
     /// Returns the lowest version this node may `sync_ack`, given the layouts it accepted or may have accepted before a

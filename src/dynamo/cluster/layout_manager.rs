@@ -27,7 +27,7 @@ use super::{DirectoryContents, JoinState};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::{BucketFn, Replica, ReplicaError, remove_old_copies};
 use crate::platform::env::join::join_all;
-use crate::platform::env::{Bug, Env, bugs};
+use crate::platform::env::{Bug, Env};
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::{Keyspace, Storage, meta_keys};
 use crate::platform::transport::messages::layouts::{Layouts, LayoutsReply, WireTracker};
@@ -468,7 +468,7 @@ impl LayoutManager {
                 by.ack = version;
             }
             let mut claims = view.newly_synced_versions(&snapshot.merged);
-            if inner.env.buggify.breaks(bugs::CLAIM_SYNCED_BEFORE_TRANSFER) {
+            if inner.env.buggify.injects(Bug::ClaimSyncedBeforeTransfer) {
                 claims.extend(snapshot.live().iter().filter(|version| !by.synced.contains(version)));
             }
             if !claims.is_empty() {
@@ -499,7 +499,7 @@ impl LayoutManager {
     fn would_leave_with_writes(&self, snapshot: &LayoutSnapshot) -> bool {
         let newest = snapshot.newest();
         let leaves = newest.leaving().any(|member| member.store == self.inner.me);
-        let waits = !self.inner.env.buggify.breaks(bugs::LEAVE_WITH_PENDING_HINTS);
+        let waits = !self.inner.env.buggify.injects(Bug::LeaveWithPendingHints);
         let replica = &self.inner.replica;
         // A member of a fleet stops in any case, so waiting would also risk its other data.
         let has_missed_purge = || newest.fleet().is_none() && replica.isolated_writes().has_missed_purge();

@@ -21,7 +21,7 @@ use super::replies::quorum_error;
 use super::state::Coordinator;
 use crate::dynamo::replica::ReplicaError;
 use crate::kv::{Error, ErrorCode, Outcome};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::protocol::causality::{VersionVector, decode_head, encode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::quorum::{self, Level};
@@ -37,13 +37,13 @@ impl Coordinator {
         let Some(floor) = floor.filter(|floor| floor.generation == located.generation) else { return Ok(None) };
 
         let mut owners = self.read_requirement(located, Level::All)?.members().to_vec();
-        if self.inner.env.buggify.breaks(bugs::SESSION_READ_SKIPS_OWNERS) {
+        if self.inner.env.buggify.injects(Bug::SessionReadSkipsOwners) {
             owners.clear();
         }
 
         let mut seen = floor.seen.clone();
         // Only an owner may remove garbage-collected entries from the floor: a fallback never saw those versions.
-        if self.is_synced_owner(located) || self.inner.env.buggify.breaks(bugs::NON_OWNER_PRUNES_SESSION_TOKEN) {
+        if self.is_synced_owner(located) || self.inner.env.buggify.injects(Bug::NonOwnerPrunesSessionToken) {
             self.inner.replica.gc().strip_collected_dots(&located.place, &mut seen);
         }
         Ok(Some(quorum::ReadFloor { seen, owners }))
@@ -84,7 +84,7 @@ impl Coordinator {
         match floor {
             Some(floor)
                 if !covers_versions(&found, &floor.seen)
-                    && !self.inner.env.buggify.breaks(bugs::SESSION_READ_SKIPS_OWNERS) =>
+                    && !self.inner.env.buggify.injects(Bug::SessionReadSkipsOwners) =>
             {
                 self.search_hints_for_floor(&id, &floor, read).await
             }
@@ -154,8 +154,7 @@ impl Coordinator {
         let hinted = self.inner.replica.read_value_hints(located.place.clone(), located.rules).await?;
         let Some((record, epoch)) = hinted else { return Ok(None) };
 
-        if located.kind().data_type().is_some() && !self.inner.env.buggify.breaks(bugs::FALLBACK_REMOVES_FROM_ONE_HINT)
-        {
+        if located.kind().data_type().is_some() && !self.inner.env.buggify.injects(Bug::FallbackRemovesFromOneHint) {
             self.store_local_hint(located, owner, record.clone(), Epoch(epoch), false).await?;
         }
         Ok(Some(record))

@@ -1,11 +1,11 @@
 //! Deliberate bugs in how write acks are counted during layout changes and in sloppy quorums.
 //!
 //! Network and disk faults cannot break these rules, because they concern how the coordinator interprets replies.
-//! Simulation tests enable one bug at a time ([`Buggify::breaks`]) to show that each rule is needed. Otherwise every
+//! Simulation tests enable one bug at a time ([`Buggify::injects`]) to show that each rule is needed. Otherwise every
 //! function here returns `None`.
 
 use super::object_route::ObjectRoute;
-use crate::platform::env::{Buggify, bugs};
+use crate::platform::env::{Bug, Buggify};
 use crate::protocol::quorum::{OwnersIn, PutCore};
 use crate::protocol::types::StoreId;
 
@@ -15,16 +15,16 @@ pub(super) fn wrong_replica_sets(buggify: &Buggify, located: &ObjectRoute) -> Op
     let newest = live.first()?;
     let oldest = live.last()?;
     match () {
-        () if buggify.breaks(bugs::WRITE_IGNORES_NEWEST_LAYOUT) => Some(vec![oldest.clone()]),
-        () if buggify.breaks(bugs::WRITE_IGNORES_OLDER_LAYOUTS) => Some(vec![newest.clone()]),
-        () if buggify.breaks(bugs::QUORUM_USES_OLDEST_N) => {
+        () if buggify.injects(Bug::WriteIgnoresNewestLayout) => Some(vec![oldest.clone()]),
+        () if buggify.injects(Bug::WriteIgnoresOlderLayouts) => Some(vec![newest.clone()]),
+        () if buggify.injects(Bug::QuorumUsesOldestN) => {
             let n_of = |region: &str| oldest.regions.iter().find(|older| &*older.region == region).map(|older| older.n);
             let mut counted = live.clone();
             let regions = counted.iter_mut().flat_map(|owners| &mut owners.regions);
             regions.for_each(|owners| owners.n = n_of(&owners.region).unwrap_or(owners.n));
             Some(counted)
         }
-        () if buggify.breaks(bugs::WRITE_SKIPS_UNSYNCED_OWNERS) => {
+        () if buggify.injects(Bug::WriteSkipsUnsyncedOwners) => {
             let mut counted = live.clone();
             for newer in counted.iter_mut().filter(|owners| owners.layout > oldest.layout) {
                 let synced = |owner: &StoreId| located.snapshot.trackers.of(*owner).synced.contains(&newer.layout);
@@ -43,7 +43,7 @@ pub(super) fn wrongly_credited_owner(
     located: &ObjectRoute,
     from: StoreId,
 ) -> Option<(StoreId, u64)> {
-    if !buggify.breaks(bugs::FORMER_OWNER_ACK_COUNTS) {
+    if !buggify.injects(Bug::FormerOwnerAckCounts) {
         return None;
     }
     let [newest, .., oldest] = &located.route.live[..] else { return None };
@@ -60,7 +60,7 @@ pub(super) fn wrongly_credited_owner(
 
 /// Returns a second owner to which a fallback's hint is wrongly credited, if that bug is enabled.
 pub(super) fn double_counted_owner(buggify: &Buggify, core: &PutCore, from: StoreId) -> Option<StoreId> {
-    if !buggify.breaks(bugs::FALLBACK_COUNTS_TWICE) {
+    if !buggify.injects(Bug::FallbackCountsTwice) {
         return None;
     }
     let owner = core.owner_replaced_by(from)?;

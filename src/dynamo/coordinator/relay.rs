@@ -15,7 +15,7 @@ use super::object_route::ObjectRoute;
 use super::relay_buffer::MAX_FETCH_WAIT;
 use super::state::Coordinator;
 use crate::dynamo::replica::VersionedWrite;
-use crate::platform::env::{BoxFuture, bugs};
+use crate::platform::env::{BoxFuture, Bug};
 use crate::platform::transport::messages::relay::{RelayRole, RelayedWrite, RelayedWriteReply};
 use crate::platform::transport::messages::{Write, WriteAck};
 use crate::platform::transport::{CallError, RpcError};
@@ -41,7 +41,7 @@ impl Coordinator {
         time_left: Duration,
     ) -> Vec<RelayStep> {
         let mut steps = Vec::new();
-        if write.record.len() < MIN_RELAYED_BYTES || self.inner.env.buggify.breaks(bugs::SKIP_RELAYS) {
+        if write.record.len() < MIN_RELAYED_BYTES || self.inner.env.buggify.injects(Bug::SkipRelays) {
             return steps;
         }
 
@@ -87,7 +87,7 @@ impl Coordinator {
         let peers = self.inner.peers.traced(located.trace);
         let metrics = self.inner.metrics.clone();
         let owner = step.owner;
-        let skips_fallback = self.inner.env.buggify.breaks(bugs::SKIP_RELAY_FALLBACK);
+        let skips_fallback = self.inner.env.buggify.injects(Bug::SkipRelayFallback);
 
         Box::pin(async move {
             match peers.call(owner, &message, budget).await {

@@ -44,7 +44,7 @@ use super::worker::{Worker, WorkerRegistry};
 use crate::dynamo::cluster::{LayoutManager, LayoutSnapshot, NodeContext};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::{BucketFn, GcCandidates, Replica, ReplicaError, UNUSED, short_grace};
-use crate::platform::env::{Env, bugs};
+use crate::platform::env::{Bug, Env};
 use crate::platform::metrics::Metrics;
 use crate::platform::transport::messages::gc::{GcReply, GcRequest, GcRequestStep};
 use crate::protocol::gc::{
@@ -594,7 +594,7 @@ impl Rounds<'_> {
     async fn drive(&self, sealed: Epoch, mut drive: GcDriver) -> Result<(), GcError> {
         while let Some(step) = drive.step() {
             let pending = drive.pending_stores().clone();
-            if step == GcStep::Drain && self.reaper.inner.env.buggify.breaks(bugs::SEAL_WITHOUT_HINT_DRAIN) {
+            if step == GcStep::Drain && self.reaper.inner.env.buggify.injects(Bug::SealWithoutHintDrain) {
                 pending.into_iter().for_each(|store| drive.done(store, step));
                 continue;
             }

@@ -42,7 +42,7 @@ use crate::dynamo::replica::{
     Hint, HintEnd, HintPage, MergeCause, MergeRequest, Place, Replica, ReplicaError, ValueHintRequest, name_of,
 };
 use crate::platform::env::join::join_all;
-use crate::platform::env::{Env, Pages, bugs};
+use crate::platform::env::{Bug, Env, Pages};
 use crate::platform::metrics::{HintDropReason, Metrics};
 use crate::platform::transport::RpcError;
 use crate::platform::transport::messages::{RefusalCode, Write};
@@ -393,7 +393,7 @@ impl Hints {
     /// Returns `Some(false)` if the target is up, `Some(true)` if it has left and its hints must be redirected, and
     /// `None` if delivery must wait.
     fn delivery_mode(&self, target: StoreId) -> Option<bool> {
-        if self.inner.env.buggify.breaks(bugs::SKIP_HINT_REPLAY) {
+        if self.inner.env.buggify.injects(Bug::SkipHintReplay) {
             return None;
         }
         let snapshot = self.inner.layout_manager.snapshot()?;
@@ -413,8 +413,8 @@ impl Hints {
         redirect: &mut RedirectState,
     ) {
         let Inner { env, layout_manager, worker, metrics, .. } = &*self.inner;
-        let breaks = |rule| env.buggify.breaks(rule);
-        if breaks(bugs::SKIP_HINT_REPLAY) || breaks(bugs::KEEP_HINTS_FOR_FORMER_OWNER) {
+        let injects = |rule| env.buggify.injects(rule);
+        if injects(Bug::SkipHintReplay) || injects(Bug::KeepHintsForFormerOwner) {
             return;
         }
 
@@ -640,7 +640,7 @@ impl Hints {
             return Err(DeliveryError::Key("a GC round has ended since the key was read".into()));
         }
 
-        let flush = hint.owed && !env.buggify.breaks(bugs::REPLAY_SKIPS_FLUSH);
+        let flush = hint.owed && !env.buggify.injects(Bug::ReplaySkipsFlush);
         let write = Write { target: target_of(&id, generation), record, epoch, flush, repair: true };
         let delivery = Delivery { inner: &self.inner, bundles, snapshot: &snapshot, target, place, id, write };
         let took = delivery.run(&hint, rules).await?;
@@ -668,12 +668,11 @@ impl Hints {
         let owns = layout_manager
             .snapshot()
             .is_some_and(|snapshot| !layouts_owning(&snapshot, partition, id, snapshot.me).is_empty());
-        let is_current = owns || env.buggify.breaks(bugs::REPLAY_UNOWNED_DATA_AT_CURRENT_EPOCH);
-        let epoch = if is_current { replica.gc().epoch(partition).0 } else { replica.gc().unowned_epoch(partition).0 };
+        let epoch = if owns { replica.gc().epoch(partition).0 } else { replica.gc().unowned_epoch(partition).0 };
 
         let own = match hint {
             Hint { kept: Some(_), refers: false, .. } => None,
-            Hint { kept: Some(_), .. } if env.buggify.breaks(bugs::REPLAY_OMITS_LOCAL_OBJECT) => None,
+            Hint { kept: Some(_), .. } if env.buggify.injects(Bug::ReplayOmitsLocalObject) => None,
             _ => replica.retry_for(OVERLOAD_LIMIT, || replica.read_for_recovery(place.clone())).await?,
         };
 
@@ -807,7 +806,7 @@ impl Delivery<'_> {
     /// those that failed.
     async fn send_to_owners(&self) -> Vec<StoreId> {
         let snapshot = self.snapshot;
-        let includes_removed = self.inner.env.buggify.breaks(bugs::HINT_REMOVED_STORES);
+        let includes_removed = self.inner.env.buggify.injects(Bug::HintRemovedStores);
         let mut owners = snapshot.live_owners(self.place.partition, Some(&self.id.bucket));
         owners.retain(|&owner| {
             owner != snapshot.me && owner != self.target && (includes_removed || !snapshot.is_removed(owner))

@@ -34,7 +34,7 @@ use crate::dynamo::cluster::{LayoutManager, NodeContext};
 use crate::dynamo::peers::{Peers, Rank, target_of};
 use crate::dynamo::replica::{MergeCause, MergeRequest, Place, Quarantined, Replica, ReplicaError, name_of};
 use crate::platform::env::join::join_all;
-use crate::platform::env::{Env, bugs};
+use crate::platform::env::{Bug, Env};
 use crate::platform::transport::RpcError;
 use crate::platform::transport::messages::rpc::Rpc;
 use crate::platform::transport::messages::{
@@ -260,12 +260,12 @@ impl RecoveryWorker {
     /// for data that this node has lost. Returns the outcome per peer.
     async fn wait_for_open_quorums(&self, partition: PartitionId) -> BTreeMap<StoreId, Result<(), RepairError>> {
         let others = self.other_replicas(partition);
-        if !self.env.buggify.breaks(bugs::RECOVERY_SKIPS_LOCAL_BARRIER) {
+        if !self.env.buggify.injects(Bug::RecoverySkipsLocalBarrier) {
             let in_flight = self.layout_manager.in_flight();
             in_flight.wait_for_quorums(partition, in_flight.latest_sequence(partition)).await;
         }
 
-        if self.env.buggify.breaks(bugs::RECOVERY_SKIPS_PEER_BARRIER) {
+        if self.env.buggify.injects(Bug::RecoverySkipsPeerBarrier) {
             return others.into_iter().map(|store| (store, Ok(()))).collect();
         }
 
@@ -375,7 +375,7 @@ impl RecoveryWorker {
         if self.live() != live {
             return Err(RepairError::LayoutChanged);
         }
-        let promises = !self.env.buggify.breaks(bugs::ROLLED_BACK_NODE_ACTS_AS_FALLBACK);
+        let promises = !self.env.buggify.injects(Bug::RolledBackNodeActsAsFallback);
         if promises && self.replica.health().is_rolled_back(partition) {
             self.relearn_fallback_epochs(partition).await?;
         }
@@ -510,7 +510,7 @@ impl RecoveryWorker {
             }
         }
 
-        if min < sealed && !self.env.buggify.breaks(bugs::RECOVERY_SPANS_SEAL) {
+        if min < sealed {
             if self.replica.gc().missed_sealed_epoch(partition, sealed) {
                 self.replica.gc().flag_rollback(partition).await?;
             }

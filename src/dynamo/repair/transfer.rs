@@ -37,7 +37,7 @@ use crate::dynamo::peers::{Peers, Rank};
 use crate::dynamo::replica::{
     Inventory, MergeCause, PageLoader, Pages, Replica, ReplicaError, bucket_of, end_of_bucket,
 };
-use crate::platform::env::{Env, bugs};
+use crate::platform::env::{Bug, Env};
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::Keyspace;
 use crate::platform::transport::messages::{Fetch, Page, PageEntry};
@@ -326,7 +326,7 @@ impl Transfers {
 
     /// Returns whether a source has acknowledged `layout` and may be copied from.
     fn is_source_ready(&self, acked: u64, layout: u64) -> bool {
-        acked >= layout || self.inner.env.buggify.breaks(bugs::TRANSFER_BEFORE_LAYOUT_ACK)
+        acked >= layout || self.inner.env.buggify.injects(Bug::TransferBeforeLayoutAck)
     }
 
     /// Copies a partition from one source, saving checkpoints but not completion. Returns whether a checkpoint is left
@@ -437,7 +437,7 @@ impl Transfers {
 
         // Check before importing the GC state, which would hide a rollback. Recovery must discard the local copy first.
         if replica.gc().missed_sealed_epoch(partition, Epoch(sealed))
-            && !env.buggify.breaks(bugs::STALE_REPLICA_ADOPTS_GC_STATE)
+            && !env.buggify.injects(Bug::StaleReplicaAdoptsGcState)
         {
             replica.gc().flag_rollback(partition).await.map_err(TransferError::failed)?;
             let cause = "this data directory was rolled back to before a tombstone GC round and must resync first";
@@ -455,7 +455,7 @@ impl Transfers {
                 return Err(TransferError::failed(reason));
             };
             let transfer = GcStateTransfer::decode_unfinished(transfer).map_err(TransferError::failed)?;
-            if !env.buggify.breaks(bugs::NEW_OWNER_SKIPS_GC_STATE) {
+            if !env.buggify.injects(Bug::NewOwnerSkipsGcState) {
                 replica.gc().import_gc_state(partition, transfer).await.map_err(TransferError::failed)?;
             }
         }

@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use super::identity::partition_key;
 use super::place::{bucket_name_of, generation_and_key_of};
 use super::{Replica, ReplicaError};
-use crate::platform::env::{Buggify, bugs};
+use crate::platform::env::{Bug, Buggify};
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
 use crate::platform::transport::messages::changes::LogPosition;
 use crate::protocol::gc::Epoch;
@@ -173,8 +173,7 @@ impl Appended {
         for (log, end) in self.0 {
             let mut state = log.state.lock();
             state.pending.iter_mut().filter(|record| record.end.offset == end).for_each(|own| own.is_committed = true);
-            let skips =
-                |record: &PendingRecord| record.end.offset < end && buggify.breaks(bugs::FEED_PASSES_UNCOMMITTED);
+            let skips = |record: &PendingRecord| record.end.offset < end && buggify.injects(Bug::FeedPassesUncommitted);
             while let Some(record) = state.pending.pop_front_if(|record| record.is_committed || skips(record)) {
                 state.head = record.end;
             }
@@ -231,7 +230,7 @@ impl Replica {
         let recorded = logs.missed_gc.lock().get(&partition).copied().unwrap_or(0);
         // A round that this store sealed too may have covered a bucket that it did not own then.
         let took_part =
-            sealed <= self.gc().sealed(partition) && self.inner.buggify.breaks(bugs::FEED_TRUSTS_OTHER_BUCKETS_GC);
+            sealed <= self.gc().sealed(partition) && self.inner.buggify.injects(Bug::FeedTrustsOtherBucketsGc);
         if logs.active.load().is_empty() || took_part || layout <= recorded {
             return Ok(());
         }
@@ -245,7 +244,7 @@ impl Replica {
 
     /// Adds an entry to each log which reports that a rollback has erased earlier ones.
     pub(super) async fn record_lost_entries(&self, partition: PartitionId) -> Result<(), ReplicaError> {
-        if self.inner.change_logs.active.load().is_empty() || self.inner.buggify.breaks(bugs::FEED_HIDES_ROLLBACK) {
+        if self.inner.change_logs.active.load().is_empty() || self.inner.buggify.injects(Bug::FeedHidesRollback) {
             return Ok(());
         }
         self.run(partition, |shard| {

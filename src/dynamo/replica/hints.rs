@@ -42,7 +42,7 @@ pub(crate) use stats::{HintStats, TargetHintStats};
 use super::place::Place;
 use super::shard::{Merged, Op, Shard};
 use super::{Replica, ReplicaError, ReplicaOptions};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::platform::metrics::HintDropReason;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::gc::Epoch;
@@ -183,12 +183,7 @@ impl Shard {
         match work.slots.entry(hint_key(target, stored)) {
             Entry::Occupied(entry) => Ok(entry.into_mut()),
             Entry::Vacant(entry) => {
-                let before = match self.read_hint(entry.key()) {
-                    Err(ReplicaError::HintUnreadable) if self.env.buggify.breaks(bugs::OVERWRITE_UNREADABLE_HINT) => {
-                        None
-                    }
-                    read => read?,
-                };
+                let before = self.read_hint(entry.key())?;
                 Ok(entry.insert(Slot { target, stored: stored.clone(), before: before.clone(), after: before }))
             }
         }
@@ -249,7 +244,7 @@ impl Shard {
         revision: Digest,
         reason: HintEnd,
     ) -> Result<(), ReplicaError> {
-        let any = self.env.buggify.breaks(bugs::ACK_DELETES_NEWER_HINT);
+        let any = self.env.buggify.injects(Bug::AckDeletesNewerHint);
         let slot = self.slot(work, target, stored)?;
         // Even quorum-counted hints are dropped with their bucket.
         let released = matches!(reason, HintEnd::Replayed | HintEnd::Dropped(HintDropReason::Purged));
@@ -262,7 +257,7 @@ impl Shard {
         let ends = |hint: &Hint| (any || hint.revision == revision) && (released || !hint.owed || is_rejected(hint));
 
         // Keep value hints during a snapshot: the target may have been copied before it received them.
-        let copied = self.snapshotting.is_open() && !self.env.buggify.breaks(bugs::DELETE_DURING_SNAPSHOT);
+        let copied = self.snapshotting.is_open() && !self.env.buggify.injects(Bug::DeleteDuringSnapshot);
         let stays = |hint: &Hint| copied && hint.kept.is_some();
         if !slot.after.as_ref().is_some_and(|hint| ends(hint) && !stays(hint)) {
             return Ok(());

@@ -41,7 +41,7 @@ use super::upkeep::derived::Changes;
 use super::upkeep::leaves::{Element, LeafScan};
 use super::upkeep::scan::{ChunkRead, Running};
 use super::{Claim, ReplicaError, ReplicaOptions};
-use crate::platform::env::{Blocking, Env, bugs};
+use crate::platform::env::{Blocking, Bug, Env};
 use crate::platform::storage::{Batch, Committed, Durability, Keyspace, StorageError};
 use crate::protocol::causality::{
     self, MergeRules, NodeClock, Object, decode_object, digest_of_record, encode_object, rollback_proof,
@@ -541,7 +541,7 @@ impl Shard {
 
     /// Gives a partition a new ownership ID after keys were quarantined.
     pub(super) fn renew_ownership_id(&self, partition: PartitionId) {
-        if !self.env.buggify.breaks(bugs::QUARANTINE_KEEPS_ACTOR)
+        if !self.env.buggify.injects(Bug::QuarantineKeepsActor)
             && let Err(error) = self.identity.renew_ownership_id(partition)
         {
             self.enter_read_only(&error);
@@ -623,8 +623,7 @@ impl Shard {
             return Ok(());
         }
         let (actor, floor) = self.identity.actor(place.partition);
-        if rollback_proof(local, floor, actor, incoming).is_none()
-            || self.env.buggify.breaks(bugs::IGNORE_ROLLBACK_PROOF)
+        if rollback_proof(local, floor, actor, incoming).is_none() || self.env.buggify.injects(Bug::IgnoreRollbackProof)
         {
             return Ok(());
         }

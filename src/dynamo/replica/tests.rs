@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use super::*;
-use crate::platform::env::{Buggify, Entropy};
+use crate::platform::env::{Bug, Buggify, Entropy};
 use crate::platform::storage::memory::{Faults, MemoryDisk};
 use crate::protocol::causality::{
     Fingerprint, MergeRules, Object, Payload, PeerRunRecord, PreviousRun, RequestId, StartupDecision, Supersedes,
@@ -45,8 +45,8 @@ fn start_with_hint_limit(
 }
 
 /// Starts a replica with one injected bug.
-pub(super) fn start_with_bug(disk: &MemoryDisk, broken: &'static str) -> TestReplica {
-    let env = Env { buggify: Buggify::default().breaking(Some(broken)), ..Env::real() };
+pub(super) fn start_with_bug(disk: &MemoryDisk, broken: impl Into<Option<Bug>>) -> TestReplica {
+    let env = Env { buggify: Buggify::default().breaking(broken.into()), ..Env::real() };
     start_in_env(env, disk, Durability::Flush, &[], "boot", 1 << 20)
 }
 

@@ -13,7 +13,7 @@ use crate::dynamo::coordinator::time_left;
 use crate::dynamo::coordinator::write_memory::WriteMemory;
 use crate::dynamo::replica::{KeyMemory, LocalRead, LoggedRequest, Phase, ReplicaError, RequestLog};
 use crate::kv::{Counted, Error, ErrorCode, Outcome};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::platform::env::compute::compute;
 use crate::protocol::causality::clock_verdict::ClusterTime;
 use crate::protocol::causality::{self, Dot, Object, Payload, Supersedes, VersionVector, decode_object};
@@ -127,7 +127,7 @@ impl<'a> Batch<'a> {
             retries += 1;
         };
 
-        let error = if self.attempts.may_have_applied() && !env.buggify.breaks(bugs::DEFEAT_MEANS_NOT_APPLIED) {
+        let error = if self.attempts.may_have_applied() && !env.buggify.injects(Bug::DefeatMeansNotApplied) {
             let detail = format!("the write may have been applied; read the key to check (cause: {})", error.detail);
             Error { code: ErrorCode::WriteTimeout, outcome: Outcome::Unknown, detail, ..error }
         } else {
@@ -251,7 +251,7 @@ impl<'a> Batch<'a> {
         let (mut votes, mut object) =
             self.add_sibling(located, requirement, Payload::promise(), VersionVector::new(), phase).await?;
         self.collect(located, &mut votes).await?;
-        if !self.proposer.inner.env.buggify.breaks(bugs::PREPARE_IGNORES_REPLIES) {
+        if !self.proposer.inner.env.buggify.injects(Bug::PrepareIgnoresReplies) {
             for reported in &votes.reported {
                 object.merge(reported, &located.rules);
             }
@@ -294,12 +294,12 @@ impl<'a> Batch<'a> {
         let moment = Moment {
             now: time.estimate(),
             is_time_known: time.known().is_some(),
-            gc_epoch: if inner.env.buggify.breaks(bugs::VERSION_OMITS_EPOCH) { 0 } else { gc_epoch.0 },
+            gc_epoch: if inner.env.buggify.injects(Bug::VersionOmitsEpoch) { 0 } else { gc_epoch.0 },
             version_floor: self.version_floor(located.snapshot.newest(), ballot),
             idempotency_window: inner.coordinator.idempotency_window(),
             keeps_expired: self.id.bucket.parent().is_some(),
         };
-        if inner.env.buggify.breaks(bugs::RETRY_IGNORES_HISTORY) {
+        if inner.env.buggify.injects(Bug::RetryIgnoresHistory) {
             self.attempts = Attempts::new(inner.me.bits() as u64);
         }
 

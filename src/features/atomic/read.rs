@@ -11,7 +11,7 @@ use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::{CoordinatedRead, QuorumRead};
 use crate::dynamo::peers::Rank;
 use crate::kv::RepairMode;
-use crate::platform::env::{Bug, bugs};
+use crate::platform::env::Bug;
 use crate::protocol::causality::encode_object;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Mono, ObjectId, Stamp, TimeLimit};
@@ -66,14 +66,14 @@ impl Proposer {
         }
         let may_have_expired = |expires_at| self.inner.peers.clock().now().known().is_none_or(|now| expires_at <= now);
         if state.entry.as_ref().and_then(|entry| entry.expires_at).is_some_and(may_have_expired) {
-            if env.buggify.breaks(bugs::READ_HIDES_EXPIRED) {
+            if env.buggify.injects(Bug::ReadHidesExpired) {
                 return Ok(AtomicResult::new(result_of(Register::default()), counted, explain));
             }
             return Err(any_ballot);
         }
 
         // Equal replies from the only live layout are votes already.
-        if (divergent || located.route.live.len() > 1) && !env.buggify.breaks(bugs::READ_SKIPS_VOTES) {
+        if (divergent || located.route.live.len() > 1) && !env.buggify.injects(Bug::ReadSkipsVotes) {
             self.inner.metrics.atomic.read_votes.inc();
             let requirement = self.votes_needed(&located, plan.level).map_err(|_| any_ballot)?;
             let record = encode_object(object);

@@ -16,7 +16,7 @@ use super::redeliver::{Reach, Redelivery};
 use super::state::{Cache, PEER_TIMEOUT};
 use crate::dynamo::replica::{Change, CommitObserver};
 use crate::kv::{Error, FloorToken};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Bucket, Mono, ObjectId};
 
@@ -33,7 +33,7 @@ impl CommitObserver for Announcer {
     fn observes(&self, bucket: &[u8]) -> bool {
         let is_backing = |cache: Arc<Cache>| {
             cache.catalog().by_backing.keys().any(|backing| backing.as_str().as_bytes() == bucket)
-                && !cache.env.buggify.breaks(bugs::REPLICA_SKIPS_ANNOUNCEMENT)
+                && !cache.env.buggify.injects(Bug::ReplicaSkipsAnnouncement)
         };
         self.cache.upgrade().is_some_and(is_backing)
     }

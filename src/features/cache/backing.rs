@@ -12,7 +12,7 @@ use super::state::Cache;
 use crate::dynamo::replica::Change;
 use crate::kv::admin::BucketRules;
 use crate::kv::{Error, FloorToken, ReadAnswer};
-use crate::platform::env::{BoxFuture, Clock, bugs};
+use crate::platform::env::{BoxFuture, Bug, Clock};
 use crate::protocol::types::{Bucket, Key, Mono, ObjectId, Wall};
 
 /// Time for which loads fail rather than ignore a floor. The write may have been lost with its only replica.
@@ -132,7 +132,7 @@ impl Cache {
             Some(_) => floors_still_apply(own, self.env.clock.now()) && floors_of(&own.record).any(lacks),
             None => record.version < own.record.version,
         };
-        if is_older && !self.env.buggify.breaks(bugs::CACHE_ACCEPTS_OLDER_VERSION) {
+        if is_older && !self.env.buggify.injects(Bug::CacheAcceptsOlderVersion) {
             Recency::Superseded
         } else if announced_in(&own.record).any(lacks) {
             Recency::Lagging

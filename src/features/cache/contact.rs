@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::gaps::{Exposure, Gap, Gaps, NEVER_VALIDATED};
 use super::messages::Status;
-use crate::platform::env::{Env, bugs};
+use crate::platform::env::{Bug, Env};
 use crate::platform::transport::RpcError;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, StoreId, Token};
@@ -127,7 +127,7 @@ impl Contacts {
 
     /// Advances the clock to a peer's reading.
     pub(super) fn observe_clock(&self, reading: u64) {
-        if !self.env.buggify.breaks(bugs::CACHE_CLOCK_IGNORES_PEERS) {
+        if !self.env.buggify.injects(Bug::CacheClockIgnoresPeers) {
             self.offset.fetch_max(reading.saturating_sub(self.env.clock.now().0), SeqCst);
             self.last_reading.fetch_max(reading, SeqCst);
         }
@@ -178,8 +178,8 @@ impl Contacts {
     }
 
     /// Records a gap, unless a simulation has removed this rule.
-    pub(super) fn record_unless(&self, gap: Gap, bug: &'static str) {
-        if !self.env.buggify.breaks(bug) {
+    pub(super) fn record_unless(&self, gap: Gap, bug: Bug) {
+        if !self.env.buggify.injects(bug) {
             self.record(gap);
         }
     }
@@ -196,7 +196,7 @@ impl Contacts {
             for (store, peer) in peers.iter_mut() {
                 if peer.contact_until.take_if(|until| *until <= now).is_some() {
                     peer.may_hide_writes |= !peer.is_gone && !peer.has_stopped;
-                    self.record_unless(Gap::Member(*store), bugs::CACHE_IGNORES_LOST_CONTACT);
+                    self.record_unless(Gap::Member(*store), Bug::CacheIgnoresLostContact);
                 }
             }
             let next = peers.values().filter_map(|peer| peer.contact_until).min();
@@ -224,12 +224,12 @@ impl Contacts {
             if peer.may_hide_writes {
                 self.raise_fleet_watermark(self.tick(), store);
             }
-            self.record_unless(Gap::Member(store), bugs::CACHE_IGNORES_LOST_CONTACT);
+            self.record_unless(Gap::Member(store), Bug::CacheIgnoresLostContact);
             self.gaps.lock().forget_member(store);
         }
         for store in members {
             peers.entry(*store).or_insert_with(|| {
-                self.record_unless(Gap::Member(*store), bugs::CACHE_IGNORES_REGAINED_CONTACT);
+                self.record_unless(Gap::Member(*store), Bug::CacheIgnoresRegainedContact);
                 let mut peer = Peer::default();
                 self.extend_contact(&mut peer);
                 peer
@@ -244,7 +244,7 @@ impl Contacts {
         let Some(peer) = peers.get_mut(&from) else { return };
 
         if peer.contact_until.is_none() {
-            self.record_unless(Gap::Member(from), bugs::CACHE_IGNORES_REGAINED_CONTACT);
+            self.record_unless(Gap::Member(from), Bug::CacheIgnoresRegainedContact);
         }
         self.extend_contact(peer);
         peer.has_stopped |= status.has_stopped;
@@ -253,22 +253,22 @@ impl Contacts {
         // The previous process may have had invalidations and counts that it never sent.
         if peer.boot.replace(status.boot).is_some_and(|boot| boot != status.boot) {
             peer.missed_by_me = 0;
-            self.record_unless(Gap::Member(from), bugs::CACHE_IGNORES_RESTART);
+            self.record_unless(Gap::Member(from), Bug::CacheIgnoresRestart);
         }
 
         // Until now, the peer sent its invalidations to the owners in an older layout.
         if let Some(older) = peer.layout.filter(|layout| *layout < status.layout) {
-            self.record_unless(Gap::Layout(older), bugs::CACHE_IGNORES_LAYOUT_CHANGE);
+            self.record_unless(Gap::Layout(older), Bug::CacheIgnoresLayoutChange);
         }
         peer.layout = peer.layout.max(Some(status.layout));
         if status.knows_settings && peer.informed_in < Some(status.layout) {
             // Until now, the peer may not have known which buckets back the newer caches.
             let gap = peer.informed_in.replace(status.layout).map_or(Gap::Member(from), Gap::Layout);
-            self.record_unless(gap, bugs::CACHE_IGNORES_LAYOUT_CHANGE);
+            self.record_unless(gap, Bug::CacheIgnoresLayoutChange);
         }
 
         for gap in peer.exchange_misses(status) {
-            self.record_unless(gap, bugs::CACHE_IGNORES_MISSED_COUNT);
+            self.record_unless(gap, Bug::CacheIgnoresMissedCount);
             peer.miss_reported_at = self.last_reading.load(SeqCst);
         }
     }

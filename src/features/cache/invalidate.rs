@@ -14,7 +14,7 @@ use super::messages::{CacheRecord, Invalidate, Receipt, store_to_wire};
 use super::state::Cache;
 use super::table::ChangeFrom;
 use crate::kv::{Error, ErrorCode, Outcome};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Mono, StoreId};
 
@@ -107,7 +107,7 @@ impl Cache {
     /// Refuses a write whose level needs an owner that is known to be unreachable.
     pub(super) fn check_reachable(&self, required: &Required) -> Result<(), Error> {
         match required.shortfall(|owner| !self.contacts.is_unreachable(owner)) {
-            Some(shortfall) if !self.env.buggify.breaks(bugs::CACHE_IGNORES_WRITE_LEVEL) => {
+            Some(shortfall) if !self.env.buggify.injects(Bug::CacheIgnoresWriteLevel) => {
                 let detail = format!("only {shortfall} are reachable; retry, or use a lower w");
                 Err(Error::refused(ErrorCode::QuorumUnavailable, detail))
             }
@@ -183,7 +183,7 @@ impl Cache {
     ) -> Result<(), Error> {
         let mut optional: BTreeSet<_> = delivery.pending.iter().map(|(owner, _)| *owner).collect();
         optional.retain(|owner| self.local_owners(target).any(|local| local == *owner));
-        if self.env.buggify.breaks(bugs::CACHE_WRITE_SKIPS_WAIT) {
+        if self.env.buggify.injects(Bug::CacheWriteSkipsWait) {
             optional.clear();
         }
 
@@ -207,7 +207,7 @@ impl Cache {
                 // Counted before the client is answered, so that its next read through this node carries the count.
                 optional.into_iter().for_each(|owner| self.record_miss(target, &delivery.change, owner));
                 if let Some(shortfall) = shortfall
-                    && !self.env.buggify.breaks(bugs::CACHE_IGNORES_WRITE_LEVEL)
+                    && !self.env.buggify.injects(Bug::CacheIgnoresWriteLevel)
                 {
                     let detail = format!("only {shortfall} confirmed the write; retry, or use a lower w");
                     return Err(Error::new(ErrorCode::WriteTimeout, Outcome::Unknown, detail));
@@ -228,7 +228,7 @@ impl Cache {
         from: ChangeFrom,
     ) -> Receipt {
         // The sender may die, or stay cut off from these owners, before it reports the miss.
-        if !self.env.buggify.breaks(bugs::CACHE_MISS_STAYS_WITH_WRITER) {
+        if !self.env.buggify.injects(Bug::CacheMissStaysWithWriter) {
             let owners = missed_by.iter().filter_map(|owner| StoreId::from_slice(owner));
             owners.for_each(|owner| self.record_miss(target, &change, owner));
         }
@@ -256,7 +256,7 @@ impl Cache {
     }
 
     fn record_miss(&self, target: &Target, change: &CacheRecord, owner: StoreId) {
-        if change.written != 0 && !self.env.buggify.breaks(bugs::CACHE_FORGETS_MISSED_WRITES) {
+        if change.written != 0 && !self.env.buggify.injects(Bug::CacheForgetsMissedWrites) {
             self.missed_writes().record(owner, target.token, change.written);
         }
         self.contacts.count_miss(owner, Some(target.token));

@@ -16,7 +16,7 @@ use super::table::{Finished, Found, Load, Step};
 use crate::kv::Error;
 use crate::kv::admin::cache_ttl_required;
 use crate::kv::cache::{LEASE_TIME, Lease, LeaseUpdate};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::platform::request::{self, CallerTrace, OpenSpan, RequestContext};
 use crate::protocol::types::{Key, Mono, StoreId};
 
@@ -179,7 +179,7 @@ impl Cache {
     async fn publish(self: &Arc<Self>, target: &Target, finished: Finished) {
         if let Some(marker) = finished.supersedes
             && target.bucket.backing().is_none()
-            && !self.env.buggify.breaks(bugs::CACHE_LOAD_KEEPS_COPIES)
+            && !self.env.buggify.injects(Bug::CacheLoadKeepsCopies)
         {
             self.deliver(target, &marker, self.local_owners(target).filter(|owner| *owner != self.me), PEER_TIMEOUT);
         }
@@ -193,7 +193,7 @@ impl Cache {
     async fn fetch(&self, target: &Target, previous: Option<&Entry>) -> Result<CacheRecord, LoadError> {
         let host = self.host.get().ok_or_else(|| Error::not_serving("this node is starting"))?;
         let Source::Origin(template) = &target.bucket.source else {
-            let previous = if self.env.buggify.breaks(bugs::LOAD_IGNORES_AWAITED_WRITES) { None } else { previous };
+            let previous = if self.env.buggify.injects(Bug::LoadIgnoresAwaitedWrites) { None } else { previous };
             return Ok(backing::load(&**host, target, previous, &*self.env.clock).await?);
         };
         let request = OriginRequest {

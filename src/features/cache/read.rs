@@ -24,7 +24,7 @@ use super::state::{Cache, PEER_TIMEOUT};
 use super::table::Found;
 use crate::kv::cache::{CacheOutcome, CacheStatus, Lease, OnMiss};
 use crate::kv::{Error, ErrorCode, FloorToken, ReadAnswer, ReadOptions, millis};
-use crate::platform::env::{Bug, bugs};
+use crate::platform::env::Bug;
 use crate::platform::request::CallerTrace;
 use crate::protocol::types::{Bucket, Key, Mono, PartitionId, StoreId};
 
@@ -245,7 +245,7 @@ impl Cache {
 
     /// Returns whether an owner that the reply's sender cannot reach has, or may have, a newer record.
     async fn is_contradicted(&self, target: &Target, reply: &LookupReply) -> bool {
-        if reply.out_of_contact.is_empty() || self.env.buggify.breaks(bugs::CACHE_TRUSTS_ISOLATED_OWNER) {
+        if reply.out_of_contact.is_empty() || self.env.buggify.injects(Bug::CacheTrustsIsolatedOwner) {
             return false;
         }
 

@@ -10,7 +10,7 @@ use super::handoff::Handoff;
 use super::messages::{CacheRecord, Probe, ProbeReply, Watermark, store_to_wire};
 use super::state::Cache;
 use super::write::NO_REQUEST;
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::protocol::types::{Mono, StoreId};
 
 /// Longest wait for other nodes before a reader is served without them.
@@ -132,7 +132,7 @@ impl Cache {
             return;
         }
 
-        if self.table.peek(target).is_none() && !self.env.buggify.breaks(bugs::CACHE_MISS_SKIPS_OWNERS) {
+        if self.table.peek(target).is_none() && !self.env.buggify.injects(Bug::CacheMissSkipsOwners) {
             let wait = max_wait.min(deadline.since(self.env.clock.now()) / 2);
             let owners: Vec<_> =
                 self.local_owners(target).filter(|owner| self.is_awaited(*owner) && Some(*owner) != lacking).collect();
@@ -170,7 +170,7 @@ impl Cache {
         };
 
         match checked {
-            Some(entry) if is_incomplete && !self.env.buggify.breaks(bugs::CACHE_TRUSTS_INCOMPLETE_PROBE) => {
+            Some(entry) if is_incomplete && !self.env.buggify.injects(Bug::CacheTrustsIncompleteProbe) => {
                 entry.mark_provisional(started, self.env.clock.now());
             }
             Some(entry) => entry.mark_validated(started),

@@ -24,7 +24,7 @@ use super::unconfirmed::{LEAD, UnconfirmedWrites};
 use crate::dynamo::cluster::{BucketSettingsManager, LayoutManager, NodeContext};
 use crate::dynamo::peers::Peers;
 use crate::dynamo::replica::RequestLog;
-use crate::platform::env::{Env, bugs};
+use crate::platform::env::{Bug, Env};
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::StorageError;
 use crate::protocol::types::collect::CollectMap as _;
@@ -136,11 +136,11 @@ impl Cache {
         self.contacts.set_own_layout(after.layout);
         if before.layout != after.layout {
             // This node gets no invalidations for keys while it does not own them.
-            self.contacts.record_unless(Gap::Layout(before.layout), bugs::CACHE_IGNORES_LAYOUT_CHANGE);
+            self.contacts.record_unless(Gap::Layout(before.layout), Bug::CacheIgnoresLayoutChange);
         }
         if before.live_from != after.live_from && !earlier.buckets.values().all(|bucket| self.is_at_rest(bucket)) {
             // From now on, the gaps of a key's former replicas no longer concern it.
-            self.contacts.record_unless(Gap::Layout(before.live_from), bugs::CACHE_IGNORES_LAYOUT_CHANGE);
+            self.contacts.record_unless(Gap::Layout(before.live_from), Bug::CacheIgnoresLayoutChange);
         }
     }
 
@@ -173,7 +173,7 @@ impl Cache {
 
     pub(super) fn report_change(&self, target: &Target) {
         if let Some(host) = self.host.get()
-            && !self.env.buggify.breaks(bugs::WATCH_SKIPS_CACHE_CHANGES)
+            && !self.env.buggify.injects(Bug::WatchSkipsCacheChanges)
         {
             host.report_change(&target.bucket.name, &target.key);
         }

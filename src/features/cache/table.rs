@@ -17,7 +17,7 @@ use super::write::NO_REQUEST;
 use crate::dynamo::replica::{KeyMemory, LoggedRequest, RequestLog};
 use crate::kv::cache::{LEASE_TIME, MAX_LOAD_TIME};
 use crate::kv::{Error, ErrorCode};
-use crate::platform::env::{Env, bugs};
+use crate::platform::env::{Bug, Env};
 use crate::platform::metrics::Metrics;
 use crate::protocol::types::Mono;
 use crate::protocol::types::sync::Mutex;
@@ -404,7 +404,7 @@ impl Table {
     /// Returns whether the key's entry supersedes `record`.
     pub(super) fn has_newer(&self, target: &Target, record: &CacheRecord) -> bool {
         self.peek(target).is_some_and(|entry| rank(&entry.record) > rank(record))
-            && !self.env.buggify.breaks(bugs::CACHE_ACCEPTS_OLDER_VERSION)
+            && !self.env.buggify.injects(Bug::CacheAcceptsOlderVersion)
     }
 
     /// Replaces the key's entry with the marker that `next` returns, if any, and revokes its load and any copy in transit.

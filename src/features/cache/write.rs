@@ -16,7 +16,7 @@ use super::state::Cache;
 use super::table::MAX_REQUESTS;
 use crate::kv::admin::cache_ttl_required;
 use crate::kv::{ETag, Error, ErrorCode, Lifetime, Outcome, Value, WriteAnswer, WriteOptions, request_of};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Digest, Key, Mono, ObjectId, Wall};
@@ -78,7 +78,7 @@ impl Cache {
         if delivery.is_overtaken && !replayed {
             Box::pin(self.reorder(&target, change.clone(), options.w, deadline)).await?;
         }
-        if delivery.confirmed.is_empty() && !self.env.buggify.breaks(bugs::CACHE_FORGETS_MISSED_WRITES) {
+        if delivery.confirmed.is_empty() && !self.env.buggify.injects(Bug::CacheForgetsMissedWrites) {
             Box::pin(self.record_unconfirmed(&target, change.written, deadline)).await?;
         }
 
@@ -145,9 +145,9 @@ impl Cache {
         let Probed { mut records, has_request, had_value, .. } =
             self.probe_for_write(target, owners, u64::MAX, request.unwrap_or(NO_REQUEST), wait).await;
 
-        let has_request = has_request && !self.env.buggify.breaks(bugs::CACHE_APPLIES_RETRY);
+        let has_request = has_request && !self.env.buggify.injects(Bug::CacheAppliesRetry);
         let is_retry = request.is_some_and(|id| records.iter().any(|(_, known)| known.requests.contains(&id)))
-            && !self.env.buggify.breaks(bugs::CACHE_APPLIES_RETRY);
+            && !self.env.buggify.injects(Bug::CacheAppliesRetry);
         if is_retry {
             let newest = records.last().map_or(0, |(_, newest)| newest.version);
             let holders = records.iter().map(|(owner, _)| *owner).collect::<Vec<_>>();
@@ -167,7 +167,7 @@ impl Cache {
             return Err(Error::retry_too_old());
         }
 
-        if self.env.buggify.breaks(bugs::CACHE_WRITE_IGNORES_VERSIONS) {
+        if self.env.buggify.injects(Bug::CacheWriteIgnoresVersions) {
             records.clear();
         }
 

@@ -21,7 +21,7 @@ use crate::features::transactions::Registers;
 use crate::kv::{
     Change, ChangeOptions, ETag, Error, ErrorCode, ErrorReason, LIST_BYTES, ReadOptions, RepairMode, Transactions,
 };
-use crate::platform::env::{Bug, bugs};
+use crate::platform::env::Bug;
 use crate::platform::transport::messages::changes::{LogPage, LogPosition, LogStart, LogStatus, ReadLog};
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::{BucketKind, FeedId, drops_majority};
@@ -83,7 +83,7 @@ impl PageBuilder<'_> {
         let buggify = &feeds.env.buggify;
         let is_shrinking =
             placement.snapshot.chain.live().iter().any(|old| drops_majority(old, newest, placement.bucket));
-        if is_shrinking && !buggify.breaks(bugs::FEED_STARTS_DURING_SHRINK) {
+        if is_shrinking && !buggify.injects(Bug::FeedStartsDuringShrink) {
             let detail =
                 format!("{} is dropping most of its replicas; retry after the layout change", placement.bucket);
             return Err(Error::refused(ErrorCode::QuorumUnavailable, detail).into());
@@ -105,7 +105,7 @@ impl PageBuilder<'_> {
         let pages = self.read_logs(|store| {
             // The scan reads the old owners, so it cannot replace deferred entries.
             let is_deferred = scan
-                && !buggify.breaks(bugs::FEED_SCAN_SKIPS_DEFERRED)
+                && !buggify.injects(Bug::FeedScanSkipsDeferred)
                 && placement.partitions().any(|partition| placement.is_deferred(store, partition));
             ReadLog {
                 start: if is_deferred { LogStart::Oldest } else { LogStart::Newest }.into(),
@@ -156,7 +156,7 @@ impl PageBuilder<'_> {
         };
 
         // A listing repairs nothing, so a tombstone in it may yet be lost with its only replica.
-        let trusts_tombstones = self.feeds.env.buggify.breaks(bugs::FEED_SCAN_TRUSTS_TOMBSTONE);
+        let trusts_tombstones = self.feeds.env.buggify.injects(Bug::FeedScanTrustsTombstone);
         let mode = if trusts_tombstones { ListMode::Usual } else { ListMode::WithDisputed };
         let page = self.feeds.proposer.coordinator().list_keys(&plan, &Default::default(), mode).await?;
         if !page.gaps.is_empty() {
@@ -179,7 +179,7 @@ impl PageBuilder<'_> {
         let pages = self.read_logs(|store| {
             let log = cursor.log(store);
             let skips = log.is_at_start() && cursor.layout < newest.version();
-            let skips = skips && buggify.breaks(bugs::FEED_SKIPS_NEW_LOG);
+            let skips = skips && buggify.injects(Bug::FeedSkipsNewLog);
             ReadLog {
                 start: if skips { LogStart::Newest } else { LogStart::After }.into(),
                 after: log.position,
@@ -316,7 +316,7 @@ impl PageBuilder<'_> {
             let version = Some(read.applied.version).filter(|version| *version != Version::default());
             (read.applied.into_read_answer(read.counted, None), version.map(ETag::from))
         } else {
-            let is_weak = self.feeds.env.buggify.breaks(bugs::FEED_READS_ONE_REPLICA);
+            let is_weak = self.feeds.env.buggify.injects(Bug::FeedReadsOneReplica);
             let r = if is_weak { Level::One } else { Level::Quorum };
             let options = ReadOptions { r, repair: Some(RepairMode::Sync), timeout, trace, ..ReadOptions::default() };
             let answer = self.host.read_key(&id, &options).await?;

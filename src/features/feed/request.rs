@@ -9,7 +9,7 @@ use super::page::{Failure, PageBuilder, Progress};
 use super::round::{CursorExpiry, Placement};
 use super::state::{FeedHost, Feeds, MAX_PAGES};
 use crate::kv::{ChangeCursor, ChangeOptions, ChangePage, Coverage, Error, ErrorCode, ErrorReason};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::protocol::types::{Bucket, Mono};
 
 /// Maximum requests in flight on a node, including those that wait.
@@ -186,7 +186,7 @@ impl FeedRequest<'_> {
             return Err(CursorExpiry::OtherCluster.into());
         }
         let has_ended = cursor.layout <= newest.version() && newest.settings(self.bucket).feed() != Some(cursor.feed);
-        if has_ended && !self.feeds.env.buggify.breaks(bugs::FEED_OUTLIVES_ITS_DATA) {
+        if has_ended && !self.feeds.env.buggify.injects(Bug::FeedOutlivesItsData) {
             return Err(CursorExpiry::FeedEnded.into());
         }
         Ok(())

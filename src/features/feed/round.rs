@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::cursor::{Cursor, LogCursor};
 use super::waiters::Head;
 use crate::dynamo::cluster::LayoutSnapshot;
-use crate::platform::env::{Bug, Buggify, bugs};
+use crate::platform::env::{Bug, Buggify};
 use crate::platform::transport::messages::changes::{LogPage, LogPosition, LogStatus};
 use crate::protocol::ring::Layout;
 use crate::protocol::ring::live::replicas_of;
@@ -154,7 +154,7 @@ impl<'a> Round<'a> {
             let is_deferred = |key: &Bytes| {
                 let partition = |key| newest.partition_of(placement.bucket, &key);
                 placement.snapshot.chain.live().len() > 1
-                    && !buggify.breaks(bugs::FEED_READS_NEW_OWNER_EARLY)
+                    && !buggify.injects(Bug::FeedReadsNewOwnerEarly)
                     && Key::new(key.clone()).is_ok_and(|key| must_wait(partition(key)))
             };
             let entries = page.as_ref().map_or(&[][..], |page| &page.entries);
@@ -181,7 +181,7 @@ impl<'a> Round<'a> {
             let owners = self.placement.owners(partition);
             let members = self.sources.iter().filter(|source| owners.contains(&source.store));
             has_majority &= members.clone().filter(|source| source.page.is_some()).count() > owners.len() / 2;
-            if !may_lack_logs || self.buggify.breaks(bugs::FEED_IGNORES_LOST_LOGS) {
+            if !may_lack_logs || self.buggify.injects(Bug::FeedIgnoresLostLogs) {
                 continue;
             }
 

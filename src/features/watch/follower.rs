@@ -9,7 +9,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::messages::{ChangedKeys, LogPosition, PollKeys};
 use super::state::Watches;
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::platform::env::join::join_all;
 use crate::platform::transport::RpcError;
 use crate::protocol::types::{Bucket, StoreId};
@@ -86,8 +86,8 @@ impl Link {
         if is_lost && state == LinkState::Silent {
             self.publish_state(state);
         }
-        if (is_lost && !env.buggify.breaks(bugs::WATCH_IGNORES_LOST_MEMBER))
-            || (reply.reset && !env.buggify.breaks(bugs::WATCH_IGNORES_MEMBER_RESET))
+        if (is_lost && !env.buggify.injects(Bug::WatchIgnoresLostMember))
+            || (reply.reset && !env.buggify.injects(Bug::WatchIgnoresMemberReset))
         {
             metrics.watch.resets.inc();
             reset();
@@ -141,7 +141,7 @@ pub(super) async fn follow_members<F: Future>(
     follow: impl Fn(Link) -> F,
 ) {
     let mut layouts = watches.layouts.changes();
-    let is_fixed = watches.env.buggify.breaks(bugs::WATCH_IGNORES_NEW_MEMBER);
+    let is_fixed = watches.env.buggify.injects(Bug::WatchIgnoresNewMember);
     let link_to = |member: &StoreId| Link {
         watches: Arc::clone(&watches),
         member: *member,

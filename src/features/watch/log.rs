@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::messages::{ChangedKeys, KeyFilter, LogPosition};
-use crate::platform::env::{Env, bugs};
+use crate::platform::env::{Bug, Env};
 
 /// Estimated bytes of a key's slot and allocation.
 pub(super) const KEY_OVERHEAD: usize = 64;
@@ -134,11 +134,11 @@ impl KeyLog {
     /// Returns a page of the keys that `selects` accepts, given their sequence numbers.
     fn read_if(&self, after: Option<LogPosition>, selects: impl Fn(u64, &[u8]) -> bool) -> ChangedKeys {
         let log = self.keys.borrow();
-        let breaks = |bug| self.env.buggify.breaks(bug);
+        let injects = |bug| self.env.buggify.injects(bug);
         let at = |next| Some(LogPosition { log: self.id, next });
         let next = match after {
-            Some(after) if after.log != self.id && !breaks(bugs::WATCH_IGNORES_LOG_ID) => None,
-            Some(after) if breaks(bugs::WATCH_HIDES_GAP) => Some(after.next.clamp(log.first, log.end())),
+            Some(after) if after.log != self.id && !injects(Bug::WatchIgnoresLogId) => None,
+            Some(after) if injects(Bug::WatchHidesGap) => Some(after.next.clamp(log.first, log.end())),
             after => after.map(|after| after.next).filter(|next| (log.first..=log.end()).contains(next)),
         };
         let Some(mut next) = next else {

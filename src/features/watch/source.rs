@@ -13,7 +13,7 @@ use super::messages::{ChangedKeys, PollKeys};
 use super::state::Watches;
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::replica::{Change, CommitObserver};
-use crate::platform::env::{Env, bugs};
+use crate::platform::env::{Bug, Env};
 use crate::protocol::ring::Layout;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Key, StoreId};
@@ -105,7 +105,7 @@ impl Watches {
         };
         let source = self.sources.open(bucket, self.env.clock.now(), create)?;
 
-        if !self.env.buggify.breaks(bugs::WATCH_SKIPS_PREPARED_COMMITS) {
+        if !self.env.buggify.injects(Bug::WatchSkipsPreparedCommits) {
             source.is_complete.get_or_try_init(|| self.replica.wait_for_prepared_commits()).await.ok()?;
         }
 
@@ -131,10 +131,10 @@ impl Watches {
     }
 
     fn view(&self, bucket: &Bucket) -> View {
-        let breaks = |bug| self.env.buggify.breaks(bug);
+        let injects = |bug| self.env.buggify.injects(bug);
         View {
-            layouts: if breaks(bugs::WATCH_IGNORES_LAYOUT) { None } else { self.layouts.snapshot() },
-            cache: if breaks(bugs::WATCH_IGNORES_SUSPECT_CACHE) { None } else { self.cache.validity_of(bucket) },
+            layouts: if injects(Bug::WatchIgnoresLayout) { None } else { self.layouts.snapshot() },
+            cache: if injects(Bug::WatchIgnoresSuspectCache) { None } else { self.cache.validity_of(bucket) },
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::state::Watches;
 use crate::kv::cache::is_outage;
 use crate::kv::{Error, ErrorCode, Kv, ReadAnswer, ReadOptions, Until};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::protocol::types::{ObjectId, Wall};
 
 /// Interval between reads while a change could go unreported.
@@ -37,7 +37,7 @@ impl Watches {
         KeyWait { id, until, wait, options }: KeyWait,
     ) -> Result<Option<ReadAnswer>, Error> {
         let clock = &self.env.clock;
-        let breaks = |bug| self.env.buggify.breaks(bug);
+        let injects = |bug| self.env.buggify.injects(bug);
         let deadline = self.env.deadline_in(wait);
         let _admitted = self.admit()?;
         let mut listener = self.waiters_of(&id.bucket)?.listen(&id.key);
@@ -47,7 +47,7 @@ impl Watches {
         loop {
             listener.clear();
             let result = kv.get(id.clone(), options.clone()).await;
-            if breaks(bugs::WAIT_IGNORES_CHANGE_DURING_READ) {
+            if injects(Bug::WaitIgnoresChangeDuringRead) {
                 listener.clear();
             }
 
@@ -58,8 +58,8 @@ impl Watches {
                     // No replica reports hints, changes at an origin, or expiry.
                     let polls = options.sloppy
                         || self.cache.has_origin(&id.bucket)
-                        || (listener.has_silent_member() && !breaks(bugs::WAIT_TRUSTS_SILENT_MEMBER));
-                    let expiry = if breaks(bugs::WAIT_IGNORES_EXPIRY) { None } else { time_to_expiry(&answer, wall()) };
+                        || (listener.has_silent_member() && !injects(Bug::WaitTrustsSilentMember));
+                    let expiry = if injects(Bug::WaitIgnoresExpiry) { None } else { time_to_expiry(&answer, wall()) };
                     expiry.into_iter().chain(polls.then_some(POLL_INTERVAL)).min().unwrap_or(Duration::MAX)
                 }
                 Err(error) if pause.is_zero() || failures == MAX_RETRIES || !is_worth_retrying(&error) => {

@@ -11,7 +11,7 @@ use tracing::debug;
 use super::Inner;
 use crate::kv::cache::is_outage;
 use crate::kv::{Invalidations, Kv, WatchKv};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::protocol::pacing::Backoff;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, Mono, ObjectId};
@@ -126,14 +126,13 @@ impl Task {
             let pause = match watch.invalidations(self.bucket.clone(), cursor.take(), POLL_WAIT).await {
                 Ok(Invalidations { keys, reset, cursor: next }) => {
                     let cache = self.cache.upgrade()?;
-                    if reset && !env.buggify.breaks(bugs::NEAR_CACHE_IGNORES_RESET) {
+                    if reset && !env.buggify.injects(Bug::NearCacheIgnoresReset) {
                         self.subscription.resets.fetch_add(1, Ordering::Release);
                         cache.resets.inc();
                     }
                     for id in keys.into_iter().map(|key| ObjectId::new(self.bucket.clone(), key)) {
                         // This also removes the placeholder of a read in flight, which then cannot fill the cache.
-                        if cache.entries.peek(&id).is_some() || !env.buggify.breaks(bugs::NEAR_CACHE_KEEPS_RACING_READ)
-                        {
+                        if cache.entries.peek(&id).is_some() || !env.buggify.injects(Bug::NearCacheKeepsRacingRead) {
                             cache.invalidations.inc_by(cache.entries.remove(&id).is_some().into());
                         }
                     }

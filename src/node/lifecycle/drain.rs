@@ -13,7 +13,7 @@ use crate::kv::admin::{DrainView, HintsLeft};
 use crate::node::Node;
 use crate::node::buckets::catalog::Catalog;
 use crate::node::state::NodeState;
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::protocol::ring::risk::unavailable_partitions;
 use crate::protocol::ring::{BucketKind, BucketSettings};
 use crate::protocol::types::Mono;
@@ -91,7 +91,7 @@ pub(super) async fn wait_until_peers_stop_forwarding(node: &NodeState, deadline:
     };
     let mut buckets = spec.buckets.values().chain([&spec.default_bucket]);
     let may_forward = snapshot.chain.live().len() > 1 || buckets.any(forwards);
-    if !may_forward || node.is_leaving.get() || env.buggify.breaks(bugs::STOP_WITHOUT_NOTICE) {
+    if !may_forward || node.is_leaving.get() || env.buggify.injects(Bug::StopWithoutNotice) {
         return;
     }
 

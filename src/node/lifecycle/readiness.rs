@@ -24,7 +24,7 @@ use crate::dynamo::replica::WriteBlockReason;
 use crate::kv::Error;
 use crate::node::buckets::catalog::Catalog;
 use crate::node::state::{LACKS_LAYOUT, MISSES_LAYOUT, NodeState};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::platform::transport::CallError;
 use crate::protocol::membership::degradation::Cause;
 use crate::protocol::ring::Member;
@@ -339,12 +339,12 @@ impl ReadinessMonitor {
         let up = peers.up();
         let members = snapshot.newest().members();
         let mut missing = Vec::new();
-        let has_grace = !self.breaks(bugs::READY_WITHOUT_CONTACT_GRACE);
+        let has_grace = !self.injects(Bug::ReadyWithoutContactGrace);
         for member in members.iter().filter(|member| member.store != snapshot.me) {
             let Some(status) = up.get(member.store) else { return Err(Obstacle::NoContact(member.name.clone())) };
             if status.up
                 && let Some(hello) = &status.hello
-                && (peers.is_counted_by(hello) || self.breaks(bugs::READY_BEFORE_COUNTED))
+                && (peers.is_counted_by(hello) || self.injects(Bug::ReadyBeforeCounted))
             {
                 continue;
             }
@@ -369,14 +369,14 @@ impl ReadinessMonitor {
     /// Checks that this node's replicas count toward quorums in every live layout.
     fn check_replicas(&self, snapshot: &LayoutSnapshot) -> Result<(), Obstacle> {
         let unsynced = self.node.replica.health().unsynced().len();
-        if unsynced > 0 && !self.breaks(bugs::READY_WHILE_UNSYNCED) {
+        if unsynced > 0 && !self.injects(Bug::ReadyWhileUnsynced) {
             return Err(Obstacle::Unsynced(unsynced));
         }
         if snapshot.newest().awaits_partitions(snapshot.me) {
             return Err(Obstacle::AwaitsPartitions);
         }
         let is_newcomer = snapshot.chain.live()[0].active_members().all(|member| member.store != snapshot.me);
-        if is_newcomer && !self.breaks(bugs::READY_WHILE_REBUILDING) {
+        if is_newcomer && !self.injects(Bug::ReadyWhileRebuilding) {
             return Err(Obstacle::Rebuilding(snapshot.newest().version()));
         }
         Ok(())
@@ -387,11 +387,11 @@ impl ReadinessMonitor {
     fn check_voting(&self, snapshot: &LayoutSnapshot) -> Result<(), Obstacle> {
         let live = snapshot.chain.live();
         let newest = snapshot.newest();
-        if self.breaks(bugs::READY_BEFORE_VOTING) || self.breaks(bugs::READY_WHILE_REBUILDING) {
+        if self.injects(Bug::ReadyBeforeVoting) || self.injects(Bug::ReadyWhileRebuilding) {
             Ok(())
         } else if !snapshot.is_voter() || self.node.layout_manager.is_voting_suspended() {
             Err(Obstacle::NotVoting)
-        } else if live.len() > 1 && has_same_placement(&live[0], newest) && !self.breaks(bugs::READY_DURING_FOLLOW_UP) {
+        } else if live.len() > 1 && has_same_placement(&live[0], newest) {
             Err(Obstacle::ChangePending(newest.version()))
         } else {
             Ok(())
@@ -410,7 +410,7 @@ impl ReadinessMonitor {
             && !shortfalls.iter().any(|shortfall| shortfall.region.as_deref() == Some(home))
     }
 
-    fn breaks(&self, bug: &'static str) -> bool {
-        self.node.env.buggify.breaks(bug)
+    fn injects(&self, bug: Bug) -> bool {
+        self.node.env.buggify.injects(bug)
     }
 }

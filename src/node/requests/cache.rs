@@ -20,7 +20,7 @@ use crate::kv::{
 };
 use crate::node::buckets::catalog::Catalog;
 use crate::node::state::NodeState;
-use crate::platform::env::{BoxFuture, bugs};
+use crate::platform::env::{BoxFuture, Bug};
 use crate::protocol::causality::BlindWrites;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::{Bucket, Key, ObjectId, TimeLimit, Wall};
@@ -161,7 +161,7 @@ impl CacheRequests {
             rules.blind_writes = BlindWrites::Overwrite;
         }
         let mut options = WriteOptions { w, ..options };
-        if options.context.is_none() && !self.node.env.buggify.breaks(bugs::WRITE_THROUGH_SKIPS_READ) {
+        if options.context.is_none() && !self.node.env.buggify.injects(Bug::WriteThroughSkipsRead) {
             if is_delete {
                 options.floor = Box::pin(self.floor_of_a_load(bucket, id, &options, attempt)).await?;
             }

@@ -7,7 +7,7 @@ use crate::dynamo::coordinator::write_memory::WriteMemory;
 use crate::dynamo::coordinator::{QuorumRead, QuorumWrite, SessionFloor};
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome, Patch, WriteAnswer, WriteRequest, open_context};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::protocol::causality::mergeable::{DataType, floor_of_context, removal_context};
 use crate::protocol::causality::{ExpiryChange, Payload, Sibling, Supersedes, VersionVector};
 use crate::protocol::quorum::Level;
@@ -81,7 +81,7 @@ impl StoreRequests {
             _ => {}
         }
 
-        let floor = if self.node.env.buggify.breaks(bugs::REMOVE_SKIPS_FLOOR) { None } else { Some(floor) };
+        let floor = if self.node.env.buggify.injects(Bug::RemoveSkipsFloor) { None } else { Some(floor) };
         QuorumWrite { supersedes: Supersedes::Covered(context), shown_under: Some(generation), floor, ..plan }
     }
 

@@ -4,7 +4,7 @@
 //! below the HTTP and CLI layers must therefore not use `tokio::time`, `Instant::now`, `tokio::spawn` or a random
 //! number generator directly. Clippy enforces this.
 
-pub mod bugs;
+mod bugs;
 pub(crate) mod compute;
 mod deadline;
 pub(crate) mod join;
@@ -12,7 +12,6 @@ pub(crate) mod join;
 pub(crate) mod ordered;
 mod pages;
 pub mod rare_paths;
-pub mod unstable;
 
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -29,9 +28,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span};
 
+pub use self::bugs::Bug;
 pub(crate) use self::deadline::Deadline;
 pub(crate) use self::pages::Pages;
-pub(crate) use self::unstable::Bug;
 use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Mono, Wall};
 
@@ -279,13 +278,11 @@ type BuggifyFn = Arc<dyn Fn(&'static str) -> bool + Send + Sync>;
 
 /// Switches that force rare code paths in simulations. They are off by default, and then consume no randomness.
 ///
-/// Rare paths preserve all guarantees. `Buggify::breaks` instead injects a deliberate bug, so that a simulation can
-/// show that a rule is necessary. It covers the rules on version assignment and live layouts that cannot be violated
-/// through the injected clock, storage or transport.
+/// Rare paths preserve all guarantees. A [`Bug`] removes one, so that a simulation can show that its rule is necessary.
 #[derive(Clone, Default)]
 pub struct Buggify {
     decide: Option<BuggifyFn>,
-    broken: Option<&'static str>,
+    broken: Option<Bug>,
 }
 
 impl Buggify {
@@ -295,10 +292,10 @@ impl Buggify {
         Self { decide: Some(Arc::new(decide)), broken: None }
     }
 
-    /// Enables the injected bug that violates `rule`.
+    /// Enables an injected bug.
     #[must_use]
-    pub fn breaking(self, rule: Option<&'static str>) -> Self {
-        Self { broken: rule, ..self }
+    pub fn breaking(self, broken: Option<Bug>) -> Self {
+        Self { broken, ..self }
     }
 
     /// Returns whether to take the rare path `name` this time.
@@ -313,17 +310,10 @@ impl Buggify {
         self.decide.is_some()
     }
 
-    /// Returns whether the injected bug that violates `rule` is enabled.
-    #[inline]
-    #[must_use]
-    pub(crate) fn breaks(&self, rule: &'static str) -> bool {
-        self.broken == Some(rule)
-    }
-
-    /// Returns whether `bug` is enabled. Without the feature `unstable` it never is, and the compiler removes its code.
+    /// Returns whether `bug` is enabled. In a shipped binary it never is, and the compiler removes its code.
     #[inline]
     pub(crate) fn injects(&self, bug: Bug) -> bool {
-        cfg!(feature = "unstable") && self.breaks(bug.key())
+        cfg!(any(test, feature = "unstable")) && self.broken == Some(bug)
     }
 }
 

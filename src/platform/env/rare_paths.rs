@@ -20,3 +20,5 @@ pub(crate) const STAGGER_REPLICA_WRITES: &str = "only W owners are written to at
 pub(crate) const NO_HEDGE_BUDGET: &str = "hedges run out";
 /// An operation in a linearizable bucket goes to a random owner instead of the first.
 pub const RIVAL_PROPOSER: &str = "a rival proposes";
+/// A read runs its state machine from the start, although its replicas may agree. Seeded simulations take it in every build.
+pub const NO_SHORT_READ_PATH: &str = "no_short_read_path";

@@ -5,13 +5,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::kv::admin::Precondition;
 use quorate::options::WriteOptions;
-use quorate::platform::env::unstable::{FORGET_FENCE, IGNORE_FENCE};
+use quorate::platform::env::Bug;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::time::SimTime;
 use quorate::{Bucket, ErrorCode, Kv as _, Level, Outcome};
 use serde_json::{Value, json};
 
-use super::{Bug, MS, bucket, create, has_key, hiding_settings, put, start};
+use super::{MS, bucket, create, has_key, hiding_settings, put, start};
 use crate::harness::{SECOND, kill_and_wait, sim};
 use crate::world::{World, id, is_message};
 
@@ -44,7 +44,7 @@ fn racing_write_is_kept_in_the_old_bucket_or_the_new() {
     }
 }
 
-async fn write_through_a_distant_node(time: SimTime, settings: Value, bug: Bug) -> bool {
+async fn write_through_a_distant_node(time: SimTime, settings: Value, bug: Option<Bug>) -> bool {
     let world = start(time, 3, bug).await;
     (1..3).for_each(|to| world.delay(0, to, 150 * MS));
     let write = async {
@@ -60,11 +60,11 @@ fn write_through_a_node_that_lacks_the_new_layout_is_kept() {
     for settings in hiding_settings() {
         let is_kept = |bug| sim(1, |time| write_through_a_distant_node(time, settings.clone(), bug));
         assert!(is_kept(None), "{settings}");
-        assert!(!is_kept(Some(IGNORE_FENCE)), "{settings}");
+        assert!(!is_kept(Some(Bug::IgnoreFence)), "{settings}");
     }
 }
 
-async fn write_after_a_restart(time: SimTime, bug: Bug) -> bool {
+async fn write_after_a_restart(time: SimTime, bug: Option<Bug>) -> bool {
     let world = start(time, 3, bug).await;
     let settings = json!({"group_by": "/"});
     world.lose(|_, _, body| matches!(body, RequestBody::Layouts(_)));
@@ -87,7 +87,7 @@ async fn write_after_a_restart(time: SimTime, bug: Bug) -> bool {
 #[test]
 fn fence_survives_a_restart() {
     assert!(sim(1, |time| write_after_a_restart(time, None)));
-    assert!(!sim(1, |time| write_after_a_restart(time, Some(FORGET_FENCE))));
+    assert!(!sim(1, |time| write_after_a_restart(time, Some(Bug::ForgetFence))));
 }
 
 /// Returns the result of a PUT that an unfenced node stores before it learns of the creation.

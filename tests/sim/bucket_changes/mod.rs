@@ -9,6 +9,7 @@ mod stranded;
 use std::time::Duration;
 
 use quorate::options::WriteOptions;
+use quorate::platform::env::Bug;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::time::SimTime;
 use quorate::{Bucket, Error, Kv as _, Level};
@@ -16,8 +17,6 @@ use serde_json::{Value, json};
 
 use crate::harness::{SECOND, start_cluster};
 use crate::world::{World, id};
-
-type Bug = Option<&'static str>;
 
 const BUCKET: &str = "orders";
 const MS: Duration = Duration::from_millis(1);
@@ -37,7 +36,7 @@ fn hiding_settings() -> [Value; 4] {
 }
 
 /// Starts up to four nodes in `eu`, and any others in `us`.
-async fn start(time: SimTime, nodes: usize, broken: Bug) -> World {
+async fn start(time: SimTime, nodes: usize, broken: Option<Bug>) -> World {
     let world = World::built_by(time, NodeWrappers { broken, ..NodeWrappers::default() }, async |wraps| {
         let setup = Setup { wraps, partitions: 16, lag: 0.0, ..Setup::new(1, nodes) };
         start_cluster(time, setup, |machine, config| config.node.region = ["eu", "us"][machine / 4].into()).await

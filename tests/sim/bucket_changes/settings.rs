@@ -2,12 +2,12 @@
 
 use quorate::ErrorCode;
 use quorate::kv::admin::Precondition;
-use quorate::platform::env::unstable::TRUST_SETTINGS_LEASE;
+use quorate::platform::env::Bug;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::time::SimTime;
 use serde_json::json;
 
-use super::{BUCKET, Bug, MS, bucket, start};
+use super::{BUCKET, MS, bucket, start};
 use crate::harness::{SECOND, kill_and_wait, sim};
 use crate::world::World;
 
@@ -74,7 +74,7 @@ fn one_of_two_creations_fails_its_precondition() {
 }
 
 /// Returns the result of a change whose write reaches no other node until a second change has succeeded.
-async fn change_that_outlasts_its_lease(time: SimTime, bug: Bug) -> Result<u32, ErrorCode> {
+async fn change_that_outlasts_its_lease(time: SimTime, bug: Option<Bug>) -> Result<u32, ErrorCode> {
     let world = start(time, 3, bug).await;
     world.configure(BUCKET, json!({})).await;
     let guard = current(&world);
@@ -92,7 +92,7 @@ async fn change_that_outlasts_its_lease(time: SimTime, bug: Bug) -> Result<u32, 
 #[test]
 fn change_that_has_lost_its_lease_is_undecided() {
     assert_eq!(sim(1, |time| change_that_outlasts_its_lease(time, None)), Err(ErrorCode::Undecided));
-    assert_eq!(sim(1, |time| change_that_outlasts_its_lease(time, Some(TRUST_SETTINGS_LEASE))), Ok(2));
+    assert_eq!(sim(1, |time| change_that_outlasts_its_lease(time, Some(Bug::TrustSettingsLease))), Ok(2));
 }
 
 #[test]

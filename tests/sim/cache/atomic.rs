@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::errors::ErrorReason;
 use quorate::options::{Lifetime, WriteOptions, WriteRequest};
+use quorate::platform::env::Bug;
 use quorate::{Condition, Error, ErrorCode};
 use serde_json::json;
 
@@ -73,7 +74,7 @@ fn conditions_use_the_etag_of_a_read_and_need_a_cache_without_a_source() {
 }
 
 /// A `SET` of a key that its first owner lacks does not ask the other owners for their versions.
-fn set_replaces_all_copies_after_a_restart(bug: Option<&'static str>) -> bool {
+fn set_replaces_all_copies_after_a_restart(bug: Option<Bug>) -> bool {
     sim(1, |time| async move {
         let world = World::start(time, 1, Topology::FourNodes, bug).await;
         let cluster = &world.cluster;
@@ -109,5 +110,5 @@ fn set_replaces_all_copies_after_a_restart(bug: Option<&'static str>) -> bool {
 #[test]
 fn blind_write_exceeds_the_other_owners_versions_only_if_clocks_follow_each_other() {
     assert!(set_replaces_all_copies_after_a_restart(None));
-    assert!(!set_replaces_all_copies_after_a_restart(Some(quorate::platform::env::bugs::CACHE_CLOCK_IGNORES_PEERS)));
+    assert!(!set_replaces_all_copies_after_a_restart(Some(Bug::CacheClockIgnoresPeers)));
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 use quorate::Level;
 use quorate::options::WriteOptions;
+use quorate::platform::env::Bug;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::time::SimTime;
 use serde_json::json;
@@ -13,16 +14,14 @@ use super::{BOUND, Topology, World, at_level, id, needs};
 use crate::harness::{SECOND, sim};
 use crate::relay::{EU, US};
 
-type Bug = Option<&'static str>;
-
 needs! {
-    replaced_value_is_not_loaded_again: LOAD_IGNORES_AWAITED_WRITES;
-    write_that_arrives_through_repair_invalidates: REPLICA_SKIPS_ANNOUNCEMENT;
-    restarted_replica_supersedes_what_it_missed: WRITE_THROUGH_SKIPS_READ;
+    replaced_value_is_not_loaded_again: Bug::LoadIgnoresAwaitedWrites;
+    write_that_arrives_through_repair_invalidates: Bug::ReplicaSkipsAnnouncement;
+    restarted_replica_supersedes_what_it_missed: Bug::WriteThroughSkipsRead;
 }
 
 /// Starts a cluster in which every node has read the value `old` through the cache.
-async fn backed(time: SimTime, topology: Topology, bug: Bug, store: serde_json::Value) -> World {
+async fn backed(time: SimTime, topology: Topology, bug: Option<Bug>, store: serde_json::Value) -> World {
     let world = World::start(time, 1, topology, bug).await;
     world.configure("store", store).await;
     world.create_cache(json!({"backing": "store"})).await;
@@ -34,7 +33,7 @@ async fn backed(time: SimTime, topology: Topology, bug: Bug, store: serde_json::
 }
 
 /// Starts two regions between which invalidations pass, but replica reads and writes do not.
-async fn lagging_wan(time: SimTime, bug: Bug) -> World {
+async fn lagging_wan(time: SimTime, bug: Option<Bug>) -> World {
     let world = backed(time, Topology::TwoRegions, bug, json!({"r": "local_quorum", "mode": "lww"})).await;
     world.lose(|from, to, body| {
         US.contains(&from) != US.contains(&to) && matches!(body, RequestBody::Write(_) | RequestBody::Read(_))
@@ -53,7 +52,7 @@ async fn until_store_has(world: &World, machine: usize, value: &str) {
     panic!("the store did not converge");
 }
 
-async fn replaced_value_is_not_loaded_again(time: SimTime, bug: Bug) -> bool {
+async fn replaced_value_is_not_loaded_again(time: SimTime, bug: Option<Bug>) -> bool {
     let world = lagging_wan(time, bug).await;
     world.write(EU[0], id("store", "k"), Some("new"), at_level(Level::LocalQuorum)).await.unwrap();
     time.sleep(SECOND / 5).await;
@@ -62,7 +61,7 @@ async fn replaced_value_is_not_loaded_again(time: SimTime, bug: Bug) -> bool {
     during_lag.ok().is_none_or(|value| value == "new") && world.get_after_bound(US[0]).await == "new"
 }
 
-async fn write_that_arrives_through_repair_invalidates(time: SimTime, bug: Bug) -> bool {
+async fn write_that_arrives_through_repair_invalidates(time: SimTime, bug: Option<Bug>) -> bool {
     let world = lagging_wan(time, bug).await;
     world.write(EU[0], id("store", "k"), Some("new"), at_level(Level::All)).await.unwrap_err();
     assert_eq!(world.get_after_bound(US[0]).await, "old", "the write must not have arrived");
@@ -71,7 +70,7 @@ async fn write_that_arrives_through_repair_invalidates(time: SimTime, bug: Bug) 
     world.get_after_bound(US[0]).await == "new"
 }
 
-async fn restarted_replica_supersedes_what_it_missed(time: SimTime, bug: Bug) -> bool {
+async fn restarted_replica_supersedes_what_it_missed(time: SimTime, bug: Option<Bug>) -> bool {
     let world = backed(time, Topology::FourNodes, bug, json!({})).await;
     let [a, _, c, _] = world.by_ownership("store");
     let mut supersedes = true;

@@ -10,6 +10,7 @@ mod scope;
 use std::time::Duration;
 
 use quorate::options::WriteOptions;
+use quorate::platform::env::Bug;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::time::SimTime;
 use quorate::{Error, Level, ObjectId};
@@ -33,7 +34,7 @@ enum Topology {
 
 /// Methods for a cluster with the cache bucket `cache`. Those without a key use `k`.
 impl World {
-    async fn start(time: SimTime, seed: u64, topology: Topology, broken: Option<&'static str>) -> Self {
+    async fn start(time: SimTime, seed: u64, topology: Topology, broken: Option<Bug>) -> Self {
         let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
         match topology {
             Topology::FourNodes => Self::of(time, Setup { wraps, lag: 0.0, ..Setup::new(seed, 4) }).await,
@@ -44,12 +45,7 @@ impl World {
     }
 
     /// Starts a cluster and creates the cache with `settings`, and with a TTL that never helps.
-    async fn with_cache(
-        time: SimTime,
-        topology: Topology,
-        broken: Option<&'static str>,
-        settings: serde_json::Value,
-    ) -> Self {
+    async fn with_cache(time: SimTime, topology: Topology, broken: Option<Bug>, settings: serde_json::Value) -> Self {
         let world = Self::start(time, 1, topology, broken).await;
         world.create_cache(settings).await;
         world

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use quorate::Level;
 use quorate::kv::Outcome;
 use quorate::options::{ReadOptions, WriteOptions};
-use quorate::platform::env::{Entropy, bugs};
+use quorate::platform::env::{Bug, Entropy};
 use serde_json::json;
 
 use super::{BOUND, Topology, World, id};
@@ -222,7 +222,7 @@ impl Run {
 }
 
 /// Runs a seed and returns its first violation. Seeds cycle through no store, a store in both regions and one in `eu`.
-fn violation(seed: u64, bug: Option<&'static str>) -> Option<String> {
+fn violation(seed: u64, bug: Option<Bug>) -> Option<String> {
     sim(seed, |time| async move {
         let world = World::start(time, seed, Topology::TwoRegions, bug).await;
         let mut settings = json!({"role": "cache", "ttl": "1h", "negative_ttl": "1h", "n": 2 + seed % 2});
@@ -255,5 +255,5 @@ fn reads_are_fresh_or_within_the_bound_and_never_go_back() {
 
 #[test]
 fn checker_detects_a_write_acknowledged_below_its_level() {
-    assert!((0..12).step_by(3).any(|seed| violation(seed, Some(bugs::CACHE_IGNORES_WRITE_LEVEL)).is_some()));
+    assert!((0..12).step_by(3).any(|seed| violation(seed, Some(Bug::CacheIgnoresWriteLevel)).is_some()));
 }

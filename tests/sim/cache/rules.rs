@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::options::{WriteOptions, WriteRequest};
+use quorate::platform::env::Bug;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::time::SimTime;
 use quorate::{Condition, ErrorCode, Level};
@@ -15,32 +16,30 @@ use super::{BOUND, Topology, World, at_level, id, needs};
 use crate::harness::{SECOND, sim};
 use crate::relay::{EU, US};
 
-type Bug = Option<&'static str>;
-
 needs! {
-    acknowledged_write_is_on_a_slow_owner: CACHE_WRITE_SKIPS_WAIT;
-    delayed_write_does_not_replace_a_later_one: CACHE_ACCEPTS_OLDER_VERSION;
-    write_follows_one_from_a_fast_clock: CACHE_WRITE_IGNORES_VERSIONS;
-    later_write_wins_after_a_cut_despite_skew: CACHE_CLOCK_IGNORES_PEERS;
-    abandoned_put_does_not_restore_a_deleted_value: CACHE_APPLIES_RETRY;
-    paused_owner_does_not_restore_a_deleted_value: CACHE_FORGETS_MISSED_WRITES;
-    unconfirmed_write_survives_restarts_of_its_writer: CACHE_FORGETS_MISSED_WRITES;
-    lost_invalidation_is_noticed: CACHE_IGNORES_MISSED_COUNT;
-    unanswered_revalidation_is_repeated: CACHE_TRUSTS_INCOMPLETE_PROBE;
-    writer_dies_before_reporting_a_miss: CACHE_IGNORES_LOST_CONTACT;
-    writer_restarts_before_reporting_a_miss: CACHE_IGNORES_RESTART;
-    entry_validated_during_a_cut_is_checked_again: CACHE_IGNORES_REGAINED_CONTACT;
-    owner_cut_from_the_writer_hears_from_the_others: CACHE_MISS_STAYS_WITH_WRITER;
-    isolated_owner_passes_nothing_on: CACHE_TRUSTS_ISOLATED_OWNER;
-    new_owner_drops_what_a_lagging_writer_replaced: CACHE_IGNORES_LAYOUT_CHANGE;
-    put_survives_the_restart_of_each_owner: CACHE_MISS_SKIPS_OWNERS;
-    levels_fail_without_their_owners: CACHE_IGNORES_WRITE_LEVEL;
-    only_a_majority_acknowledges_a_write_or_grants_a_claim: CACHE_IGNORES_WRITE_LEVEL;
-    replaced_value_is_not_served_stale: CACHE_LOAD_KEEPS_COPIES;
+    acknowledged_write_is_on_a_slow_owner: Bug::CacheWriteSkipsWait;
+    delayed_write_does_not_replace_a_later_one: Bug::CacheAcceptsOlderVersion;
+    write_follows_one_from_a_fast_clock: Bug::CacheWriteIgnoresVersions;
+    later_write_wins_after_a_cut_despite_skew: Bug::CacheClockIgnoresPeers;
+    abandoned_put_does_not_restore_a_deleted_value: Bug::CacheAppliesRetry;
+    paused_owner_does_not_restore_a_deleted_value: Bug::CacheForgetsMissedWrites;
+    unconfirmed_write_survives_restarts_of_its_writer: Bug::CacheForgetsMissedWrites;
+    lost_invalidation_is_noticed: Bug::CacheIgnoresMissedCount;
+    unanswered_revalidation_is_repeated: Bug::CacheTrustsIncompleteProbe;
+    writer_dies_before_reporting_a_miss: Bug::CacheIgnoresLostContact;
+    writer_restarts_before_reporting_a_miss: Bug::CacheIgnoresRestart;
+    entry_validated_during_a_cut_is_checked_again: Bug::CacheIgnoresRegainedContact;
+    owner_cut_from_the_writer_hears_from_the_others: Bug::CacheMissStaysWithWriter;
+    isolated_owner_passes_nothing_on: Bug::CacheTrustsIsolatedOwner;
+    new_owner_drops_what_a_lagging_writer_replaced: Bug::CacheIgnoresLayoutChange;
+    put_survives_the_restart_of_each_owner: Bug::CacheMissSkipsOwners;
+    levels_fail_without_their_owners: Bug::CacheIgnoresWriteLevel;
+    only_a_majority_acknowledges_a_write_or_grants_a_claim: Bug::CacheIgnoresWriteLevel;
+    replaced_value_is_not_served_stale: Bug::CacheLoadKeepsCopies;
 }
 
 /// Starts four nodes that have the value `old`, and returns them in order of ownership.
-async fn four_nodes(time: SimTime, bug: Bug, n: u8) -> (World, [usize; 4]) {
+async fn four_nodes(time: SimTime, bug: Option<Bug>, n: u8) -> (World, [usize; 4]) {
     let world = World::with_cache(time, Topology::FourNodes, bug, json!({"n": n})).await;
     let machines = world.by_ownership("cache");
     world.put(machines[0], "old").await;
@@ -57,14 +56,14 @@ fn is_message(body: &RequestBody, name: &str) -> bool {
     matches!(body, RequestBody::Named(named) if named.name == format!("cache.{name}"))
 }
 
-async fn acknowledged_write_is_on_a_slow_owner(time: SimTime, bug: Bug) -> bool {
+async fn acknowledged_write_is_on_a_slow_owner(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [_, _, c, d]) = four_nodes(time, bug, 3).await;
     world.delay(d, c, Duration::from_millis(100));
     world.put(d, "new").await;
     world.get(c).await == "new"
 }
 
-async fn delayed_write_does_not_replace_a_later_one(time: SimTime, bug: Bug) -> bool {
+async fn delayed_write_does_not_replace_a_later_one(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, b, _, d]) = four_nodes(time, bug, 3).await;
     world.delay(d, a, Duration::from_millis(300));
     put_hastily(&world, d, "delayed").await;
@@ -77,7 +76,7 @@ async fn delayed_write_does_not_replace_a_later_one(time: SimTime, bug: Bug) -> 
     is_kept
 }
 
-async fn write_follows_one_from_a_fast_clock(time: SimTime, bug: Bug) -> bool {
+async fn write_follows_one_from_a_fast_clock(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, b, c, d]) = four_nodes(time, bug, 3).await;
     world.kill(a);
     world.cluster.clock(a).jump(20_000);
@@ -90,7 +89,7 @@ async fn write_follows_one_from_a_fast_clock(time: SimTime, bug: Bug) -> bool {
     world.get(b).await == "new"
 }
 
-async fn later_write_wins_after_a_cut_despite_skew(time: SimTime, bug: Bug) -> bool {
+async fn later_write_wins_after_a_cut_despite_skew(time: SimTime, bug: Option<Bug>) -> bool {
     let world = World::with_cache(time, Topology::TwoRegions, bug, json!({})).await;
     world.kill(US[0]);
     world.cluster.clock(US[0]).jump(20_000);
@@ -105,7 +104,7 @@ async fn later_write_wins_after_a_cut_despite_skew(time: SimTime, bug: Bug) -> b
     world.get_after_bound(US[1]).await.is_empty()
 }
 
-async fn abandoned_put_does_not_restore_a_deleted_value(time: SimTime, bug: Bug) -> bool {
+async fn abandoned_put_does_not_restore_a_deleted_value(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, machines @ [a, b, ..]) = four_nodes(time, bug, 3).await;
     let options = WriteOptions { idempotency_key: Some("login".into()), ..WriteOptions::default() };
     let login = |machine| world.write(machine, id("cache", "k"), Some("session"), options.clone());
@@ -123,7 +122,7 @@ async fn abandoned_put_does_not_restore_a_deleted_value(time: SimTime, bug: Bug)
     is_gone
 }
 
-async fn paused_owner_does_not_restore_a_deleted_value(time: SimTime, bug: Bug) -> bool {
+async fn paused_owner_does_not_restore_a_deleted_value(time: SimTime, bug: Option<Bug>) -> bool {
     let mut is_gone = true;
     for n in [3, 1] {
         let (world, machines @ [a, _, _, d]) = four_nodes(time, bug, n).await;
@@ -143,7 +142,7 @@ async fn paused_owner_does_not_restore_a_deleted_value(time: SimTime, bug: Bug) 
     is_gone
 }
 
-async fn unconfirmed_write_survives_restarts_of_its_writer(time: SimTime, bug: Bug) -> bool {
+async fn unconfirmed_write_survives_restarts_of_its_writer(time: SimTime, bug: Option<Bug>) -> bool {
     let mut is_gone = true;
     for (n, silence) in [(3, Duration::ZERO), (1, BOUND)] {
         let (world, machines @ [a, _, _, d]) = four_nodes(time, bug, n).await;
@@ -167,14 +166,14 @@ async fn unconfirmed_write_survives_restarts_of_its_writer(time: SimTime, bug: B
     is_gone
 }
 
-async fn lost_invalidation_is_noticed(time: SimTime, bug: Bug) -> bool {
+async fn lost_invalidation_is_noticed(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, _, _, d]) = four_nodes(time, bug, 3).await;
     world.lose(move |_, to, body| to == a && is_message(body, "invalidate"));
     world.put(d, "new").await;
     world.get_after_bound(a).await == "new"
 }
 
-async fn unanswered_revalidation_is_repeated(time: SimTime, bug: Bug) -> bool {
+async fn unanswered_revalidation_is_repeated(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, _, _, d]) = four_nodes(time, bug, 3).await;
     world.lose(move |from, to, body| {
         (to == a && is_message(body, "invalidate")) || (from == a && is_message(body, "probe"))
@@ -185,7 +184,7 @@ async fn unanswered_revalidation_is_repeated(time: SimTime, bug: Bug) -> bool {
     world.get_after_bound(a).await == "new"
 }
 
-async fn writer_dies_before_reporting_a_miss(time: SimTime, bug: Bug) -> bool {
+async fn writer_dies_before_reporting_a_miss(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, _, _, d]) = four_nodes(time, bug, 3).await;
     world.cut(a, d);
     put_hastily(&world, d, "new").await;
@@ -193,7 +192,7 @@ async fn writer_dies_before_reporting_a_miss(time: SimTime, bug: Bug) -> bool {
     world.get_after_bound(a).await == "new"
 }
 
-async fn writer_restarts_before_reporting_a_miss(time: SimTime, bug: Bug) -> bool {
+async fn writer_restarts_before_reporting_a_miss(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, _, _, d]) = four_nodes(time, bug, 3).await;
     world.cut(a, d);
     put_hastily(&world, d, "new").await;
@@ -203,7 +202,7 @@ async fn writer_restarts_before_reporting_a_miss(time: SimTime, bug: Bug) -> boo
     world.get_after_bound(a).await == "new"
 }
 
-async fn entry_validated_during_a_cut_is_checked_again(time: SimTime, bug: Bug) -> bool {
+async fn entry_validated_during_a_cut_is_checked_again(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, b, ..]) = four_nodes(time, bug, 3).await;
     world.isolate(&[a]).await;
     world.put(b, "new").await;
@@ -216,7 +215,7 @@ async fn entry_validated_during_a_cut_is_checked_again(time: SimTime, bug: Bug) 
     world.get_after_bound(a).await == "new"
 }
 
-async fn owner_cut_from_the_writer_hears_from_the_others(time: SimTime, bug: Bug) -> bool {
+async fn owner_cut_from_the_writer_hears_from_the_others(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, _, _, d]) = four_nodes(time, bug, 3).await;
     world.cut(a, d);
     assert_eq!(world.get_after_bound(a).await, "old");
@@ -224,7 +223,7 @@ async fn owner_cut_from_the_writer_hears_from_the_others(time: SimTime, bug: Bug
     world.get_after_bound(a).await == "new"
 }
 
-async fn isolated_owner_passes_nothing_on(time: SimTime, bug: Bug) -> bool {
+async fn isolated_owner_passes_nothing_on(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, b, c, d]) = four_nodes(time, bug, 3).await;
     world.cut(a, b);
     world.cut(a, c);
@@ -234,7 +233,7 @@ async fn isolated_owner_passes_nothing_on(time: SimTime, bug: Bug) -> bool {
 }
 
 /// The writer is the only old owner, so no other can pass its write on.
-async fn new_owner_drops_what_a_lagging_writer_replaced(time: SimTime, bug: Bug) -> bool {
+async fn new_owner_drops_what_a_lagging_writer_replaced(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, b, ..]) = four_nodes(time, bug, 3).await;
     world.create_cache(json!({"n": 1})).await;
     world.lose(move |from, to, body| {
@@ -249,7 +248,7 @@ async fn new_owner_drops_what_a_lagging_writer_replaced(time: SimTime, bug: Bug)
     world.get_after_bound(b).await == "new"
 }
 
-async fn put_survives_the_restart_of_each_owner(time: SimTime, bug: Bug) -> bool {
+async fn put_survives_the_restart_of_each_owner(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, b, c, d]) = four_nodes(time, bug, 3).await;
     world.write(d, id("cache", "k"), Some("session"), at_level(Level::Count(2))).await.unwrap();
     let mut is_kept = true;
@@ -262,7 +261,7 @@ async fn put_survives_the_restart_of_each_owner(time: SimTime, bug: Bug) -> bool
     is_kept
 }
 
-async fn levels_fail_without_their_owners(time: SimTime, bug: Bug) -> bool {
+async fn levels_fail_without_their_owners(time: SimTime, bug: Option<Bug>) -> bool {
     let world = World::with_cache(time, Topology::TwoRegions, bug, json!({})).await;
     let delete = async |w| world.write(EU[0], id("cache", "k"), None, at_level(w)).await.map_err(|error| error.code);
     assert_eq!(delete(Level::All).await, Ok(()));
@@ -274,7 +273,7 @@ async fn levels_fail_without_their_owners(time: SimTime, bug: Bug) -> bool {
         && [delete(Level::All).await, delete(Level::Count(3)).await] == [Err(ErrorCode::QuorumUnavailable); 2]
 }
 
-async fn only_a_majority_acknowledges_a_write_or_grants_a_claim(time: SimTime, bug: Bug) -> bool {
+async fn only_a_majority_acknowledges_a_write_or_grants_a_claim(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, machines) = four_nodes(time, bug, 3).await;
     let mut holds = true;
     for (cut_off, silence) in machines.into_iter().flat_map(|cut_off| [(cut_off, Duration::ZERO), (cut_off, BOUND)]) {
@@ -352,7 +351,7 @@ fn reads_use_the_level_of_their_bucket() {
     });
 }
 
-async fn replaced_value_is_not_served_stale(time: SimTime, bug: Bug) -> bool {
+async fn replaced_value_is_not_served_stale(time: SimTime, bug: Option<Bug>) -> bool {
     let world = World::with_cache(time, Topology::FourNodes, bug, json!({"ttl": "1s", "stale_if_error": "1h"})).await;
     let [a, b, ..] = world.by_ownership("cache");
     let load = async |machine, value: Option<&'static str>| {

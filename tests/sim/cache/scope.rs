@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::Level;
 use quorate::options::{ReadOptions, WriteOptions};
-use quorate::platform::env::unstable::CACHE_COPIES_AFTER_GAP;
+use quorate::platform::env::Bug;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::time::SimTime;
 use serde_json::json;
@@ -15,16 +15,14 @@ use crate::harness::{SECOND, sim};
 use crate::relay::{EU, US};
 use crate::world::is_message;
 
-type Bug = Option<&'static str>;
-
 const KEYS: usize = 100;
 
 needs! {
-    replica_restarts_before_its_announcement: CACHE_IGNORES_RESTART;
-    replicas_fall_silent_with_their_announcements: CACHE_IGNORES_LOST_CONTACT;
-    coordinator_dies_and_only_another_region_has_the_write: CACHE_IGNORES_LOST_CONTACT;
-    coordinator_falls_silent_and_only_a_fallback_has_the_write: CACHE_IGNORES_LOST_CONTACT;
-    lost_invalidation_names_its_key: CACHE_IGNORES_MISSED_COUNT;
+    replica_restarts_before_its_announcement: Bug::CacheIgnoresRestart;
+    replicas_fall_silent_with_their_announcements: Bug::CacheIgnoresLostContact;
+    coordinator_dies_and_only_another_region_has_the_write: Bug::CacheIgnoresLostContact;
+    coordinator_falls_silent_and_only_a_fallback_has_the_write: Bug::CacheIgnoresLostContact;
+    lost_invalidation_names_its_key: Bug::CacheIgnoresMissedCount;
 }
 
 fn keys() -> impl Iterator<Item = String> {
@@ -45,7 +43,7 @@ async fn fill(world: World, store: serde_json::Value) -> World {
     world
 }
 
-async fn filled(time: SimTime, topology: Topology, bug: Bug, store: serde_json::Value) -> World {
+async fn filled(time: SimTime, topology: Topology, bug: Option<Bug>, store: serde_json::Value) -> World {
     fill(World::start(time, 1, topology, bug).await, store).await
 }
 
@@ -161,7 +159,7 @@ fn is_cache_notice(body: &RequestBody) -> bool {
     is_message(body, "cache.invalidate") || is_message(body, "cache.status")
 }
 
-async fn replica_restarts_before_its_announcement(time: SimTime, bug: Bug) -> bool {
+async fn replica_restarts_before_its_announcement(time: SimTime, bug: Option<Bug>) -> bool {
     let world = filled(time, Topology::FourNodes, bug, json!({"n": 1, "mode": "lww"})).await;
     let [replica, reader, ..] = world.by_ownership("store");
     world.cut(replica, reader);
@@ -172,7 +170,7 @@ async fn replica_restarts_before_its_announcement(time: SimTime, bug: Bug) -> bo
     world.get_after_bound(reader).await == "new"
 }
 
-async fn replicas_fall_silent_with_their_announcements(time: SimTime, bug: Bug) -> bool {
+async fn replicas_fall_silent_with_their_announcements(time: SimTime, bug: Option<Bug>) -> bool {
     let world = filled(time, Topology::FourNodes, bug, json!({"mode": "lww"})).await;
     let [replica, .., reader] = world.by_ownership("store");
     world.lose(move |from, to, body| (from == reader || to == reader) && is_cache_notice(body));
@@ -180,7 +178,7 @@ async fn replicas_fall_silent_with_their_announcements(time: SimTime, bug: Bug) 
     world.get_after_bound(reader).await == "new"
 }
 
-async fn coordinator_dies_and_only_another_region_has_the_write(time: SimTime, bug: Bug) -> bool {
+async fn coordinator_dies_and_only_another_region_has_the_write(time: SimTime, bug: Option<Bug>) -> bool {
     let world = filled(time, Topology::TwoRegions, bug, json!({"n": 1, "mode": "lww"})).await;
     let replicas = world.owners(&id("store", "k"));
     let [writer, reader] = [EU, US].map(|region| region.into_iter().find(|node| !replicas.contains(node)).unwrap());
@@ -194,7 +192,7 @@ async fn coordinator_dies_and_only_another_region_has_the_write(time: SimTime, b
     world.get_after_bound(reader).await == "new"
 }
 
-async fn coordinator_falls_silent_and_only_a_fallback_has_the_write(time: SimTime, bug: Bug) -> bool {
+async fn coordinator_falls_silent_and_only_a_fallback_has_the_write(time: SimTime, bug: Option<Bug>) -> bool {
     let world = filled(time, Topology::FourNodes, bug, json!({"n": 1, "mode": "lww", "sloppy": true})).await;
     let [replica, reader, _, writer] = world.by_ownership("store");
     let kv = world.cluster.kv(writer).unwrap();
@@ -222,12 +220,12 @@ async fn lose_invalidation(world: &World) -> (bool, bool) {
     (is_fresh, reloads(world, reader, keys().filter(|key| key != "k")).await)
 }
 
-async fn lost_invalidation_names_its_key(time: SimTime, bug: Bug) -> bool {
+async fn lost_invalidation_names_its_key(time: SimTime, bug: Option<Bug>) -> bool {
     lose_invalidation(&filled(time, Topology::FourNodes, bug, json!({"mode": "lww"})).await).await == (true, false)
 }
 
 /// Both owners lose an invalidation, and the second learns of that before the first.
-async fn owners_learn_of_a_miss_in_turn(time: SimTime, bug: Bug, phase: u32) -> bool {
+async fn owners_learn_of_a_miss_in_turn(time: SimTime, bug: Option<Bug>, phase: u32) -> bool {
     let world = filled(time, Topology::FourNodes, bug, json!({"n": 1, "mode": "lww"})).await;
     let owners = |bucket, key: &str| world.owners(&id(bucket, key));
     let key = keys().find(|key| !owners("cache", key)[..2].contains(&owners("store", key)[0])).unwrap();
@@ -259,7 +257,7 @@ fn owner_does_not_copy_an_entry_from_before_its_gap() {
     // The write falls into each part of the interval between two statuses.
     let holds = |bug| (0..5).all(|phase| sim(1, |time| Box::pin(owners_learn_of_a_miss_in_turn(time, bug, phase))));
     assert!(holds(None));
-    assert!(!holds(Some(CACHE_COPIES_AFTER_GAP)));
+    assert!(!holds(Some(Bug::CacheCopiesAfterGap)));
 }
 
 #[test]

@@ -6,6 +6,7 @@ use quorate::kv::ChangeOptions;
 use quorate::kv::admin::layouts::{CommitRequest, PlanRequest, SkipRequest};
 use quorate::node::NodeOptions;
 use quorate::options::WriteOptions;
+use quorate::platform::env::Bug;
 use quorate::platform::storage::Durability;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::{NodeWrappers, Setup};
@@ -18,9 +19,7 @@ use super::{BUCKET, Mirror, bucket, contents, id};
 use crate::harness::{SECOND, sim};
 use crate::world::{World, needs};
 
-type Bug = Option<&'static str>;
-
-pub(super) fn setup(nodes: usize, broken: Bug) -> Setup {
+pub(super) fn setup(nodes: usize, broken: Option<Bug>) -> Setup {
     let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
     Setup { wraps, lag: 0.0, partitions: 4, ..Setup::new(1, nodes) }
 }
@@ -105,7 +104,7 @@ impl World {
     }
 }
 
-async fn consumer_follows_the_replacement_of_every_replica(time: SimTime, bug: Bug) -> bool {
+async fn consumer_follows_the_replacement_of_every_replica(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, mut mirror) = start(time, setup(3, bug), json!({})).await;
     world.put_at(0, "b", Level::All).await;
     world.delete_everywhere("a").await;
@@ -113,7 +112,7 @@ async fn consumer_follows_the_replacement_of_every_replica(time: SimTime, bug: B
     world.ends_identical(&mut mirror).await && mirror.expiries.is_empty()
 }
 
-async fn write_that_one_disk_loses_is_not_reported(time: SimTime, bug: Bug) -> bool {
+async fn write_that_one_disk_loses_is_not_reported(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, mut mirror) = start(time, setup(3, bug), json!({})).await;
     world.lose(|from, _, request| from == 0 && is_replication(request));
     world.put_at(0, "b", Level::One).await;
@@ -157,18 +156,18 @@ async fn replace_majority(world: &World, mirror: &mut Mirror) -> bool {
     world.ends_identical(mirror).await && mirror.expiries.is_empty()
 }
 
-async fn write_that_only_new_owners_copy_is_reported(time: SimTime, bug: Bug) -> bool {
+async fn write_that_only_new_owners_copy_is_reported(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, mut mirror) = start(time, Setup { auto_join: false, ..setup(3, bug) }, json!({})).await;
     replace_majority(&world, &mut mirror).await
 }
 
-async fn consumer_starts_while_a_majority_is_replaced(time: SimTime, bug: Bug) -> bool {
+async fn consumer_starts_while_a_majority_is_replaced(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, _) = start(time, Setup { auto_join: false, ..setup(3, bug) }, json!({})).await;
     replace_majority(&world, &mut Mirror::default()).await
 }
 
 /// Lets nodes 1 and 2 leave, which never get the write of `b`. The consumer reads through node 1 before and meanwhile.
-async fn shrink(time: SimTime, bug: Bug, reads_meanwhile: bool) -> bool {
+async fn shrink(time: SimTime, bug: Option<Bug>, reads_meanwhile: bool) -> bool {
     let (world, mut mirror) = start(time, setup(3, bug), json!({})).await;
     strand(&world, 0, true);
     world.put_at(0, "b", Level::One).await;
@@ -188,7 +187,7 @@ async fn shrink(time: SimTime, bug: Bug, reads_meanwhile: bool) -> bool {
     world.ends_identical(&mut mirror).await && mirror.expiries.len() == 1
 }
 
-async fn feed_does_not_start_while_a_majority_is_dropped(time: SimTime, bug: Bug) -> bool {
+async fn feed_does_not_start_while_a_majority_is_dropped(time: SimTime, bug: Option<Bug>) -> bool {
     shrink(time, bug, true).await
 }
 
@@ -197,7 +196,7 @@ fn dropping_a_majority_of_the_replicas_expires_the_cursor() {
     assert!(sim(1, |time| Box::pin(shrink(time, None, false))));
 }
 
-async fn storage_threads_commit_out_of_order(time: SimTime, bug: Bug) -> bool {
+async fn storage_threads_commit_out_of_order(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, mut mirror) = start(time, Setup { lag: 0.5, ..setup(1, bug) }, json!({})).await;
     let write = async |first: usize| {
         for index in (first..200).step_by(4) {
@@ -218,7 +217,7 @@ async fn storage_threads_commit_out_of_order(time: SimTime, bug: Bug) -> bool {
     world.ends_identical(&mut mirror).await && mirror.expiries.is_empty()
 }
 
-async fn size_limit_expires_a_slow_consumer(time: SimTime, bug: Bug) -> bool {
+async fn size_limit_expires_a_slow_consumer(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, mut mirror) = start(time, setup(3, bug), json!({})).await;
     world.put_at(0, "b", Level::All).await;
     assert!(mirror.catch_up(&world.cluster, 0).await);
@@ -233,7 +232,7 @@ async fn size_limit_expires_a_slow_consumer(time: SimTime, bug: Bug) -> bool {
 }
 
 /// Returns whether a consumer that keeps reading has no 410 after a member was paused or cut off beyond the retention.
-async fn cursor_outlasts_an_absent_member(time: SimTime, bug: Bug) -> bool {
+async fn cursor_outlasts_an_absent_member(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, mut mirror) = start(time, setup(3, bug), json!({})).await;
     let mut options = NodeOptions::default();
     options.changes.retention = 3 * SECOND;
@@ -290,13 +289,10 @@ fn request_on_an_unused_prefix_reads_no_log_while_other_keys_change() {
 #[test]
 fn member_that_was_absent_keeps_its_log_only_with_the_grace_period() {
     assert!(sim(1, |time| cursor_outlasts_an_absent_member(time, None)));
-    assert!(!sim(1, |time| cursor_outlasts_an_absent_member(
-        time,
-        Some(quorate::platform::env::unstable::TRIM_UNREADABLE_LOG)
-    )));
+    assert!(!sim(1, |time| cursor_outlasts_an_absent_member(time, Some(Bug::TrimUnreadableLog))));
 }
 
-async fn rollback_of_the_only_replica_expires_the_cursor(time: SimTime, bug: Bug) -> bool {
+async fn rollback_of_the_only_replica_expires_the_cursor(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, mut mirror) = start(time, setup(1, bug), json!({})).await;
     world.keep_copy(0).await;
     world.put_at(0, "b", Level::One).await;
@@ -331,7 +327,7 @@ fn cursor_survives_power_cuts_that_lose_log_entries() {
     });
 }
 
-fn collecting(bug: Bug) -> Setup {
+fn collecting(bug: Option<Bug>) -> Setup {
     Setup { linger: Some(3 * SECOND), ..setup(3, bug) }
 }
 
@@ -347,14 +343,14 @@ fn collected_delete_is_reported_while_one_of_its_logs_remains() {
     });
 }
 
-async fn collected_delete_loses_all_its_logs(time: SimTime, bug: Bug) -> bool {
+async fn collected_delete_loses_all_its_logs(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, mut mirror) = start(time, collecting(bug), json!({})).await;
     world.delete_and_collect("a").await;
     world.wipe_in_turn(&[0, 1, 2]).await;
     world.ends_identical(&mut mirror).await
 }
 
-async fn last_log_of_a_collected_delete_is_rolled_back(time: SimTime, bug: Bug) -> bool {
+async fn last_log_of_a_collected_delete_is_rolled_back(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, mut mirror) = start(time, collecting(bug), json!({})).await;
     world.keep_copy(2).await;
     world.delete_and_collect("a").await;
@@ -364,7 +360,7 @@ async fn last_log_of_a_collected_delete_is_rolled_back(time: SimTime, bug: Bug) 
     world.ends_identical(&mut mirror).await
 }
 
-async fn collected_delete_loses_its_only_log_after_n_grows(time: SimTime, bug: Bug) -> bool {
+async fn collected_delete_loses_its_only_log_after_n_grows(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, mut mirror) = start(time, collecting(bug), json!({"n": 1})).await;
     let owner = (0..3).find(|machine| !world.cluster.audit(*machine).records.is_empty()).unwrap();
     world.delete_and_collect("a").await;
@@ -374,7 +370,7 @@ async fn collected_delete_loses_its_only_log_after_n_grows(time: SimTime, bug: B
     world.ends_identical(&mut mirror).await
 }
 
-async fn scan_meets_a_tombstone_that_one_disk_loses(time: SimTime, bug: Bug) -> bool {
+async fn scan_meets_a_tombstone_that_one_disk_loses(time: SimTime, bug: Option<Bug>) -> bool {
     let ((world, _), mut mirror) = (start(time, setup(3, bug), json!({})).await, Mirror::default());
     world.keep_copy(2).await;
     world.lose(|from, _, request| {
@@ -389,13 +385,13 @@ async fn scan_meets_a_tombstone_that_one_disk_loses(time: SimTime, bug: Bug) -> 
     world.ends_identical(&mut mirror).await
 }
 
-async fn purge_expires_the_cursor(time: SimTime, bug: Bug) -> bool {
+async fn purge_expires_the_cursor(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, mut mirror) = start(time, setup(3, bug), json!({})).await;
     world.cluster.node(1).unwrap().purge_bucket(bucket(), 10 * SECOND).await.unwrap();
     world.ends_identical(&mut mirror).await
 }
 
-async fn period_without_logging_expires_the_cursor(time: SimTime, bug: Bug) -> bool {
+async fn period_without_logging_expires_the_cursor(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, mut mirror) = start(time, setup(3, bug), json!({})).await;
     world.configure(BUCKET, json!({"changes": false})).await;
     world.delete_everywhere("a").await;
@@ -421,18 +417,18 @@ fn accepted_data_loss_expires_the_cursor() {
 }
 
 needs! {
-    consumer_follows_the_replacement_of_every_replica: FEED_SKIPS_NEW_LOG;
-    write_that_one_disk_loses_is_not_reported: FEED_READS_ONE_REPLICA;
-    write_that_only_new_owners_copy_is_reported: FEED_READS_NEW_OWNER_EARLY;
-    consumer_starts_while_a_majority_is_replaced: FEED_SCAN_SKIPS_DEFERRED;
-    feed_does_not_start_while_a_majority_is_dropped: FEED_STARTS_DURING_SHRINK;
-    storage_threads_commit_out_of_order: FEED_PASSES_UNCOMMITTED;
-    size_limit_expires_a_slow_consumer: FEED_SKIPS_TRIMMED_ENTRIES;
-    rollback_of_the_only_replica_expires_the_cursor: FEED_TRUSTS_REWOUND_LOG;
-    collected_delete_loses_all_its_logs: FEED_IGNORES_LOST_LOGS;
-    last_log_of_a_collected_delete_is_rolled_back: FEED_HIDES_ROLLBACK;
-    collected_delete_loses_its_only_log_after_n_grows: FEED_TRUSTS_OTHER_BUCKETS_GC;
-    scan_meets_a_tombstone_that_one_disk_loses: FEED_SCAN_TRUSTS_TOMBSTONE;
-    purge_expires_the_cursor: FEED_OUTLIVES_ITS_DATA;
-    period_without_logging_expires_the_cursor: FEED_OUTLIVES_ITS_DATA;
+    consumer_follows_the_replacement_of_every_replica: Bug::FeedSkipsNewLog;
+    write_that_one_disk_loses_is_not_reported: Bug::FeedReadsOneReplica;
+    write_that_only_new_owners_copy_is_reported: Bug::FeedReadsNewOwnerEarly;
+    consumer_starts_while_a_majority_is_replaced: Bug::FeedScanSkipsDeferred;
+    feed_does_not_start_while_a_majority_is_dropped: Bug::FeedStartsDuringShrink;
+    storage_threads_commit_out_of_order: Bug::FeedPassesUncommitted;
+    size_limit_expires_a_slow_consumer: Bug::FeedSkipsTrimmedEntries;
+    rollback_of_the_only_replica_expires_the_cursor: Bug::FeedTrustsRewoundLog;
+    collected_delete_loses_all_its_logs: Bug::FeedIgnoresLostLogs;
+    last_log_of_a_collected_delete_is_rolled_back: Bug::FeedHidesRollback;
+    collected_delete_loses_its_only_log_after_n_grows: Bug::FeedTrustsOtherBucketsGc;
+    scan_meets_a_tombstone_that_one_disk_loses: Bug::FeedScanTrustsTombstone;
+    purge_expires_the_cursor: Bug::FeedOutlivesItsData;
+    period_without_logging_expires_the_cursor: Bug::FeedOutlivesItsData;
 }

@@ -11,6 +11,7 @@ mod withdrawal;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate::platform::env::Bug;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::net::Link;
 use quorate::sim::time::SimTime;
@@ -18,8 +19,6 @@ use serde_json::json;
 
 use crate::harness::SECOND;
 use crate::world::World;
-
-type Bug = Option<&'static str>;
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -41,7 +40,7 @@ pub(crate) enum Fault {
 }
 
 /// Starts a cluster with one bucket of each kind.
-async fn start(time: SimTime, seed: u64, nodes: usize, broken: Bug) -> World {
+async fn start(time: SimTime, seed: u64, nodes: usize, broken: Option<Bug>) -> World {
     let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
     let world = World::of(time, Setup { wraps, lag: 0.0, ..Setup::new(seed, nodes) }).await;
     for (bucket, settings) in [

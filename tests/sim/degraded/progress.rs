@@ -1,11 +1,10 @@
 //! From two seconds into a fault, no request fails through a node that is ready and can reach a healthy quorum.
 
+use quorate::platform::env::Bug;
 use std::time::Duration;
 
-use quorate::platform::env::unstable;
-
 use super::load::{self, Kind, Sent};
-use super::{Bug, Fault, MS, inject, start};
+use super::{Fault, MS, inject, start};
 use crate::harness::{SECOND, sim};
 use crate::sweep::quick_or_full;
 
@@ -13,7 +12,7 @@ const DETECTION: Duration = Duration::from_secs(2);
 const LENGTH: Duration = Duration::from_secs(6);
 
 /// Returns the requests that must have succeeded but failed. The seed chooses the sick node and the fault's phase.
-fn failures(fault: Fault, nodes: usize, seed: u64, bug: Bug) -> Vec<Sent> {
+fn failures(fault: Fault, nodes: usize, seed: u64, bug: Option<Bug>) -> Vec<Sent> {
     let is_link =
         matches!(fault, Fault::SlowLinks | Fault::SlowLink | Fault::LossyLink | Fault::OneWayCut | Fault::CutLink);
     // A request that waits for a slow node cannot meet the shorter timeout. Caches wait for an owner behind a bad link.
@@ -73,6 +72,6 @@ progress_despite! {
 #[test]
 fn requests_fail_without_the_ranking() {
     for fault in [Fault::SlowFlushes, Fault::Stutter, Fault::LossyLink] {
-        assert!(!failures(fault, 5, 1, Some(unstable::IGNORE_DEGRADATION)).is_empty(), "{fault:?}");
+        assert!(!failures(fault, 5, 1, Some(Bug::IgnoreDegradation)).is_empty(), "{fault:?}");
     }
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::Level;
 use quorate::options::{ReadOptions, WriteRequest};
-use quorate::platform::env::unstable::{NEVER_WITHDRAW, WITHDRAW_WITHOUT_CLAIM};
+use quorate::platform::env::Bug;
 use quorate::sim::time::SimTime;
 
-use super::{Bug, Fault, MS, inject, inject_everywhere, start};
+use super::{Fault, MS, inject, inject_everywhere, start};
 use crate::harness::{SECOND, sim};
 use crate::world::{World, id};
 
@@ -40,7 +40,7 @@ async fn increments_apply_once(world: &World, bucket: &str, timeout: Duration) -
 }
 
 /// The first owner's flushes end after the short timeout, but within the long one.
-async fn survives_stalled_first_owner(time: SimTime, bucket: &str, timeout: Duration, bug: Bug) -> bool {
+async fn survives_stalled_first_owner(time: SimTime, bucket: &str, timeout: Duration, bug: Option<Bug>) -> bool {
     let world = start(time, 1, 4, bug).await;
     let stall = inject(&world, Fault::HungDisk, world.by_ownership(bucket)[0], 600 * MS);
     tokio::join!(biased; stall, increments_apply_once(&world, bucket, timeout)).1
@@ -52,8 +52,8 @@ fn write_behind_a_stalled_disk_is_withdrawn_and_applied_once_elsewhere() {
         let holds = |timeout, bug| sim(1, |time| survives_stalled_first_owner(time, bucket, timeout, bug));
         let (short, long) = (400 * MS, 4 * SECOND);
         assert!(holds(short, None) && holds(long, None), "{bucket}");
-        assert!(!holds(short, Some(NEVER_WITHDRAW)), "{bucket}");
-        assert!(!holds(long, Some(WITHDRAW_WITHOUT_CLAIM)), "{bucket}");
+        assert!(!holds(short, Some(Bug::NeverWithdraw)), "{bucket}");
+        assert!(!holds(long, Some(Bug::WithdrawWithoutClaim)), "{bucket}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use quorate::dynamo::replica::{MergeCause, MergeRequest, Place};
 use quorate::kv::admin::WorkerCommand;
-use quorate::platform::env::bugs::ACCEPT_SEALED_EPOCH;
+use quorate::platform::env::Bug;
 use quorate::protocol::causality::MergeRules;
 use quorate::{BucketHandle, Level};
 use serde_json::{Value, json};
@@ -99,7 +99,7 @@ fn late_repair_brings_back_no_value() {
 
 #[test]
 fn late_repair_brings_back_a_value_without_the_seal() {
-    assert_fails(Setup { bug: Some(ACCEPT_SEALED_EPOCH), ..small() }, "the value has returned", late_repair_arrives);
+    assert_fails(Setup { bug: Some(Bug::AcceptSealedEpoch), ..small() }, "the value has returned", late_repair_arrives);
 }
 
 /// Deletes a key during a cut, and checks that its tombstone stays although the stores are under pressure.

@@ -1,7 +1,7 @@
 //! Members that are silent but alive: a single one is fenced, removed and rejoins, and a region keeps working.
 
 use quorate::options::WriteOptions;
-use quorate::platform::env::unstable::{NO_FENCE, NO_REJOIN, SILENCE_IS_GONE};
+use quorate::platform::env::Bug;
 use quorate::{Kv as _, Level};
 
 use super::checks::{check_caches, check_keys, check_unmarked, is_unavailable, write_keys};
@@ -89,7 +89,7 @@ fn cut_member_is_fenced_removed_and_rejoins() {
 #[test]
 fn removed_member_serves_old_data_without_the_fence() {
     for silence in [Silence::Paused, Silence::Cut] {
-        assert_fails(Setup::with_bug(NO_FENCE), "not fenced", async |fleet| {
+        assert_fails(Setup::with_bug(Bug::NoFence), "not fenced", async |fleet| {
             silent_member_returns(fleet, silence).await
         });
     }
@@ -98,7 +98,7 @@ fn removed_member_serves_old_data_without_the_fence() {
 #[test]
 fn removed_member_stays_out_without_the_rejoin() {
     let scenario = async |fleet: &Fleet| silent_member_returns(fleet, Silence::Paused).await;
-    assert_fails(Setup::with_bug(NO_REJOIN), "the fleet is one cluster", scenario);
+    assert_fails(Setup::with_bug(Bug::NoRejoin), "the fleet is one cluster", scenario);
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn cut_region_keeps_its_caches_and_local_quorum() {
 fn cut_region_is_removed_if_silence_counts_as_gone() {
     for remote_size in [3, 2] {
         let scenario = async |fleet: &Fleet| region_is_cut(fleet, remote_size).await;
-        assert_fails(Setup::with_bug(SILENCE_IS_GONE), "removed the other region", scenario);
+        assert_fails(Setup::with_bug(Bug::SilenceIsGone), "removed the other region", scenario);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::platform::env::unstable::STOP_WITHOUT_LEAVING;
+use quorate::platform::env::Bug;
 use quorate::sim::net::Link;
 use quorate::{Bucket, ChangeOptions, Kv as _, Level};
 use serde_json::json;
@@ -72,7 +72,7 @@ fn scaling_with_simultaneous_stops_fails_no_request_and_loses_no_write() {
 
 #[test]
 fn scaling_in_needs_the_hand_over() {
-    assert_fails(Setup::with_bug(STOP_WITHOUT_LEAVING), "requests failed", scale_from_three_to_eight_to_two);
+    assert_fails(Setup::with_bug(Bug::StopWithoutLeaving), "requests failed", scale_from_three_to_eight_to_two);
 }
 
 #[test]

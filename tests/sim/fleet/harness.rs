@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::kv::admin::WorkerCommand;
 use quorate::node::{Config, NodeOptions, OnDataLoss};
-use quorate::platform::env::{Blocking, Buggify, Clock, Entropy, Env, Tasks};
+use quorate::platform::env::{Blocking, Bug, Buggify, Clock, Entropy, Env, Tasks};
 use quorate::platform::storage::Keyspace;
 use quorate::protocol::types::{ClusterId, StoreId};
 use quorate::sim::net::{CrashKind, Link, SimNet};
@@ -36,7 +36,7 @@ pub(super) const HOME: &str = "eu";
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Setup {
     pub(super) seed: u64,
-    pub(super) bug: Option<&'static str>,
+    pub(super) bug: Option<Bug>,
     pub(super) ephemeral: bool,
     pub(super) bootstrap_expect: Option<usize>,
     pub(super) remove_after: Duration,
@@ -66,7 +66,7 @@ impl Default for Setup {
 }
 
 impl Setup {
-    pub(super) fn with_bug(bug: &'static str) -> Self {
+    pub(super) fn with_bug(bug: Bug) -> Self {
         Self { bug: Some(bug), ..Self::default() }
     }
 }

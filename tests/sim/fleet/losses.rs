@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use quorate::changes::ChangeOptions;
 use quorate::node::OnDataLoss;
-use quorate::platform::env::unstable::REMOVE_DESPITE_RISK;
+use quorate::platform::env::Bug;
 use quorate::sim::net::{CrashKind, Link};
 use quorate::{Bucket, HandleError, Kv as _, Level};
 use serde_json::json;
@@ -136,7 +136,7 @@ fn loss_of_a_write_quorum_is_reported() {
 
 #[test]
 fn reporting_a_loss_needs_the_data_loss_check() {
-    assert_fails(Setup::with_bug(REMOVE_DESPITE_RISK), "hidden loss", both_replicas_of_a_write_crash);
+    assert_fails(Setup::with_bug(Bug::RemoveDespiteRisk), "hidden loss", both_replicas_of_a_write_crash);
 }
 
 async fn create_feature_buckets(instance: &Instance) -> Result<(), HandleError> {

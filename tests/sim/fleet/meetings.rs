@@ -1,6 +1,6 @@
 //! Two histories of one fleet, which wrong DNS answers create, become one again without hiding a loss.
 
-use quorate::platform::env::unstable::{ADOPT_FOREIGN_REMOVAL, FORGET_LOSS, NO_MEET};
+use quorate::platform::env::Bug;
 use quorate::sim::net::CrashKind;
 use quorate::{Bucket, HandleError, Level};
 use serde_json::json;
@@ -65,7 +65,7 @@ fn majority_ignores_its_removal_by_another_history() {
 
 #[test]
 fn majority_loses_its_data_if_it_adopts_a_foreign_removal() {
-    let setup = Setup::with_bug(ADOPT_FOREIGN_REMOVAL);
+    let setup = Setup::with_bug(Bug::AdoptForeignRemoval);
     assert_fails(setup, "the majority discarded its data", paused_majority_is_taken_for_gone);
 }
 
@@ -247,12 +247,12 @@ fn members_that_stop_right_after_giving_way_first_merge_their_data() {
 
 #[test]
 fn two_clusters_stay_apart_without_the_meeting_rule() {
-    assert_fails(Setup::with_bug(NO_MEET), "the fleet is one cluster", two_founded_clusters_meet);
+    assert_fails(Setup::with_bug(Bug::NoMeet), "the fleet is one cluster", two_founded_clusters_meet);
 }
 
 #[test]
 fn stores_stay_open_unless_the_rejoining_side_marks_the_loss() {
-    assert_fails(Setup::with_bug(FORGET_LOSS), "the store is not closed", two_founded_clusters_meet);
+    assert_fails(Setup::with_bug(Bug::ForgetLoss), "the store is not closed", two_founded_clusters_meet);
 }
 
 /// All members crash just after a removed one has discarded its data. It founds a new cluster with their successors.

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate::platform::env::unstable::{NO_REJOIN, REMOVE_DESPITE_RISK, STOP_WITHOUT_LEAVING};
+use quorate::platform::env::Bug;
 use quorate::sim::net::CrashKind;
 
 use super::checks::{accept_loss, check_caches, check_unmarked, write_keys};
@@ -199,23 +199,23 @@ fn no_seed_with_any_faults_hides_a_loss() {
 }
 
 /// Asserts that some seed, from `first_seed` on, fails with the bug at a check whose message contains `expected`.
-fn assert_detects(bug: &'static str, first_seed: u64, expected: &str, scenario: impl AsyncFn(&Fleet) -> Checked) {
+fn assert_detects(bug: Bug, first_seed: u64, expected: &str, scenario: impl AsyncFn(&Fleet) -> Checked) {
     let fails = |seed: &u64| {
         run(Setup { seed: *seed, ..Setup::with_bug(bug) }, &scenario).is_err_and(|failure| failure.contains(expected))
     };
     let seed = search_seeds(first_seed, 100).find(fails);
-    eprintln!("{bug} is detected by seed {seed:?}");
+    eprintln!("{bug:?} is detected by seed {seed:?}");
     assert!(seed.is_some());
 }
 
 #[test]
 fn random_minority_faults_detect_a_missing_hand_over() {
-    assert_detects(STOP_WITHOUT_LEAVING, 1, "reports a loss", minority_faults);
+    assert_detects(Bug::StopWithoutLeaving, 1, "reports a loss", minority_faults);
 }
 
 #[test]
 fn random_faults_detect_a_missing_rejoin() {
-    assert_detects(NO_REJOIN, 4, "the fleet is one cluster", any_faults);
+    assert_detects(Bug::NoRejoin, 4, "the fleet is one cluster", any_faults);
 }
 
 /// Random faults rarely crash all replicas of a key and yet leave a majority, so this does it on purpose.
@@ -232,5 +232,5 @@ async fn all_replicas_of_a_partition_crash(fleet: &Fleet) -> Checked {
 #[test]
 fn final_check_detects_an_unreported_loss() {
     assert_holds(Setup::default(), all_replicas_of_a_partition_crash);
-    assert_fails(Setup::with_bug(REMOVE_DESPITE_RISK), "hidden loss", all_replicas_of_a_partition_crash);
+    assert_fails(Setup::with_bug(Bug::RemoveDespiteRisk), "hidden loss", all_replicas_of_a_partition_crash);
 }

@@ -4,7 +4,7 @@ use quorate::Level;
 use quorate::indexes::IndexSpec;
 use quorate::kv::admin::WorkerCommand;
 use quorate::options::{Lifetime, WriteOptions};
-use quorate::platform::env::unstable as bugs;
+use quorate::platform::env::Bug;
 
 use super::progress::stored_entries;
 use super::{BUCKET, create, first_page, setup};
@@ -45,7 +45,7 @@ fn wrong_clock_deletes_no_entry_while_a_node_stays_down() {
 
 #[test]
 fn replica_must_refuse_and_rewind_after_all_clocks_are_set_back() {
-    for (broken, before_rewind) in [(None, None), (Some(bugs::QUERY_IGNORES_CLOCK_SET_BACK), Some(0))] {
+    for (broken, before_rewind) in [(None, None), (Some(Bug::QueryIgnoresClockSetBack), Some(0))] {
         sim(1, |time| async move {
             let world = World::of(time, setup(broken)).await;
             let steer =

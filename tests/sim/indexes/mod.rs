@@ -9,6 +9,7 @@ mod sorted_map;
 
 use quorate::indexes::{IndexKv as _, IndexQuery, IndexSpec};
 use quorate::listing::{KeyPage, ListOptions, ListRange};
+use quorate::platform::env::Bug;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::{Bucket, Error, Kv as _, Level, Node};
 
@@ -25,7 +26,7 @@ async fn create(node: &Node, name: &str, spec: IndexSpec) {
 }
 
 /// Returns three nodes without hints, which may have an injected bug.
-fn setup(broken: Option<&'static str>) -> Setup {
+fn setup(broken: Option<Bug>) -> Setup {
     Setup { wraps: NodeWrappers { broken, ..NodeWrappers::default() }, hints: false, ..Setup::new(1, 3) }
 }
 

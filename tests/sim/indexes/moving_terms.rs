@@ -5,8 +5,7 @@ use std::cell::Cell;
 use futures_util::future::join_all;
 use quorate::indexes::IndexSpec;
 use quorate::options::WriteOptions;
-use quorate::platform::env::Entropy;
-use quorate::platform::env::unstable as bugs;
+use quorate::platform::env::{Bug, Entropy};
 use serde_json::json;
 
 use super::{BUCKET, create, first_page, setup};
@@ -17,7 +16,7 @@ const WORKERS: usize = 8;
 
 /// Returns the number of pages that lack a worker. The coordinator's replica has missed the deletes of other keys, so its
 /// first reply is too short.
-fn incomplete_pages(broken: Option<&'static str>) -> usize {
+fn incomplete_pages(broken: Option<Bug>) -> usize {
     sim(1, |time| async move {
         let world = World::of(time, setup(broken)).await;
         world.configure(BUCKET, json!({"mode": "lww"})).await;
@@ -59,5 +58,5 @@ fn incomplete_pages(broken: Option<&'static str>) -> usize {
 #[test]
 fn key_whose_term_has_moved_must_keep_its_row() {
     assert_eq!(incomplete_pages(None), 0);
-    assert!(incomplete_pages(Some(bugs::QUERY_DROPS_MOVED_ROWS)) > 0);
+    assert!(incomplete_pages(Some(Bug::QueryDropsMovedRows)) > 0);
 }

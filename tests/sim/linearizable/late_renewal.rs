@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use quorate::options::{Lifetime, WriteOptions, WriteRequest};
-use quorate::platform::env::unstable;
+use quorate::platform::env::Bug;
 use quorate::platform::transport::CallError;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::platform::transport::messages::gc::GcRequestStep;
@@ -26,7 +26,7 @@ struct Script {
     allows_seal: bool,
 }
 
-async fn late_renewal_is_ignored(time: SimTime, bug: Option<&'static str>) -> bool {
+async fn late_renewal_is_ignored(time: SimTime, bug: Option<Bug>) -> bool {
     let script = Arc::<Mutex<Script>>::default();
     let shared = Arc::clone(&script);
     let wraps = intercepting(bug, move |call| {
@@ -79,5 +79,5 @@ async fn late_renewal_is_ignored(time: SimTime, bug: Option<&'static str>) -> bo
 #[test]
 fn renewal_that_arrives_after_the_gc_grace_period_does_not_bring_the_value_back() {
     assert!(sim(1, |time| Box::pin(late_renewal_is_ignored(time, None))));
-    assert!(!sim(1, |time| Box::pin(late_renewal_is_ignored(time, Some(unstable::ACCEPT_LATE_RENEWAL)))));
+    assert!(!sim(1, |time| Box::pin(late_renewal_is_ignored(time, Some(Bug::AcceptLateRenewal)))));
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::Version;
 use quorate::options::{Lifetime, ReadOptions, WriteOptions, WriteRequest};
-use quorate::platform::env::{Entropy, Tasks, bugs, rare_paths};
+use quorate::platform::env::{Bug, Entropy, Tasks, rare_paths};
 use quorate::platform::storage::Durability;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::drive::{Options, RunScenario};
@@ -172,7 +172,7 @@ struct Coverage {
 }
 
 /// Runs a seed. Seeds cycle through crashes and network faults, disk loss, and layout changes.
-fn run(seed: u64, bug: Option<&'static str>, coverage: &mut Coverage) -> Result<(), String> {
+fn run(seed: u64, bug: Option<Bug>, coverage: &mut Coverage) -> Result<(), String> {
     let scenario = [RunScenario::Members, RunScenario::Wiped, RunScenario::Layouts][seed as usize % 3];
     let mut options = Options::with(scenario, seed, LENGTH);
     // These can go undetected for a moment, which is a stated limit of I-ACK.
@@ -244,9 +244,9 @@ fn no_seed_breaks_linearizability() {
 
 #[test]
 fn random_runs_detect_rivals_that_break_the_rules() {
-    for bug in [bugs::VOTE_IGNORES_RANK, bugs::RETRY_IGNORES_HISTORY] {
+    for bug in [Bug::VoteIgnoresRank, Bug::RetryIgnoresHistory] {
         // These seeds have rival proposers.
         let is_detected = (3..60).step_by(6).any(|seed| run(seed, Some(bug), &mut Coverage::default()).is_err());
-        assert!(is_detected, "{bug} is not detected");
+        assert!(is_detected, "{bug:?} is not detected");
     }
 }

@@ -8,6 +8,7 @@ use quorate::dynamo::replica::Reserve;
 use quorate::kv::admin::WorkerCommand;
 use quorate::listing::ListOptions;
 use quorate::options::{Lifetime, ReadOptions, WriteOptions, WriteRequest};
+use quorate::platform::env::Bug;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::faults::SimFault;
@@ -19,12 +20,10 @@ use super::{BUCKET, id};
 use crate::harness::{SECOND, sim};
 use crate::world::{World, needs};
 
-type Bug = Option<&'static str>;
-
 const GC_GRACE: Duration = Duration::from_secs(5);
 
 /// Starts four nodes. Returns the owners of the key `k` in order, and then the other node.
-async fn start(time: SimTime, broken: Bug) -> (World, [usize; 4]) {
+async fn start(time: SimTime, broken: Option<Bug>) -> (World, [usize; 4]) {
     let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
     let world = World::of(time, Setup { wraps, lag: 0.0, linger: Some(GC_GRACE), ..Setup::new(1, 4) }).await;
     world.configure(BUCKET, json!({"mode": "linearizable"})).await;
@@ -77,7 +76,7 @@ impl World {
     }
 }
 
-async fn new_proposer_adopts_a_value_that_it_missed(time: SimTime, bug: Bug) -> bool {
+async fn new_proposer_adopts_a_value_that_it_missed(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [first, second, ..]) = start(time, bug).await;
     world.lose(move |_, to, request| to == second && (is_vote(request) || is_repair(request)));
     assert_eq!(world.increment(first).await, Ok(1));
@@ -85,7 +84,7 @@ async fn new_proposer_adopts_a_value_that_it_missed(time: SimTime, bug: Bug) -> 
     world.increment_when_available(second).await == Ok(2)
 }
 
-async fn returning_proposer_has_lost_its_ballot(time: SimTime, bug: Bug) -> bool {
+async fn returning_proposer_has_lost_its_ballot(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [first, second, ..]) = start(time, bug).await;
     assert_eq!(world.increment(first).await, Ok(1));
     world.cluster.pause(first);
@@ -103,7 +102,7 @@ async fn strand_proposal(world: &World, proposer: usize) -> Error {
     world.increment(proposer).await.unwrap_err()
 }
 
-async fn read_returns_only_a_chosen_value(time: SimTime, bug: Bug) -> bool {
+async fn read_returns_only_a_chosen_value(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [first, second, ..]) = start(time, bug).await;
     strand_proposal(&world, first).await;
     let before = world.read(first, id("k")).await;
@@ -112,7 +111,7 @@ async fn read_returns_only_a_chosen_value(time: SimTime, bug: Bug) -> bool {
     before.ok().is_none_or(|before| before <= after)
 }
 
-async fn proposal_without_a_majority_is_unknown(time: SimTime, bug: Bug) -> bool {
+async fn proposal_without_a_majority_is_unknown(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [first, ..]) = start(time, bug).await;
     let error = strand_proposal(&world, first).await;
     world.heal();
@@ -120,7 +119,7 @@ async fn proposal_without_a_majority_is_unknown(time: SimTime, bug: Bug) -> bool
     error.outcome == Outcome::Unknown
 }
 
-async fn repeated_round_applies_once(time: SimTime, bug: Bug) -> bool {
+async fn repeated_round_applies_once(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [first, ..]) = start(time, bug).await;
     assert_eq!(world.increment(first).await, Ok(1));
     world.lose(|_, _, request| is_vote(request));
@@ -131,7 +130,7 @@ async fn repeated_round_applies_once(time: SimTime, bug: Bug) -> bool {
     tokio::join!(world.increment(first), heal).0 == Ok(2)
 }
 
-async fn rolled_back_owner_abstains(time: SimTime, bug: Bug) -> bool {
+async fn rolled_back_owner_abstains(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [first, second, third, _]) = start(time, bug).await;
     world.cluster.apply(&SimFault::KeepCopy { node: third }).await;
     world.cluster.stop(third).await.unwrap();
@@ -146,7 +145,7 @@ async fn rolled_back_owner_abstains(time: SimTime, bug: Bug) -> bool {
     world.increment_when_available(second).await != Ok(1)
 }
 
-async fn expired_value_does_not_return_on_a_slower_clock(time: SimTime, bug: Bug) -> bool {
+async fn expired_value_does_not_return_on_a_slower_clock(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [first, second, third, _]) = start(time, bug).await;
     world.cluster.clock(second).jump(200);
     let options = WriteOptions { ttl: Lifetime::For(SECOND), ..WriteOptions::default() };
@@ -158,7 +157,7 @@ async fn expired_value_does_not_return_on_a_slower_clock(time: SimTime, bug: Bug
     fast.len() >= slow.len()
 }
 
-async fn version_rises_across_gc(time: SimTime, bug: Bug) -> bool {
+async fn version_rises_across_gc(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [first, .., other]) = start(time, bug).await;
     world.submit(other, WriteRequest::put(id("k"), "old")).await.unwrap();
     let deleted = world.submit(other, WriteRequest::delete(id("k"))).await.unwrap();
@@ -168,7 +167,7 @@ async fn version_rises_across_gc(time: SimTime, bug: Bug) -> bool {
     world.submit(other, recreated).await.unwrap() > deleted
 }
 
-async fn version_rises_across_a_purge(time: SimTime, bug: Bug) -> bool {
+async fn version_rises_across_a_purge(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [first, .., other]) = start(time, bug).await;
     let old = world.submit(first, WriteRequest::put(id("k"), "old")).await.unwrap();
     world.cluster.node(other).unwrap().purge_bucket(Bucket::new(BUCKET).unwrap(), 10 * SECOND).await.unwrap();
@@ -177,15 +176,15 @@ async fn version_rises_across_a_purge(time: SimTime, bug: Bug) -> bool {
 }
 
 needs! {
-    new_proposer_adopts_a_value_that_it_missed: PREPARE_IGNORES_REPLIES;
-    returning_proposer_has_lost_its_ballot: VOTE_IGNORES_RANK;
-    read_returns_only_a_chosen_value: READ_SKIPS_VOTES;
-    proposal_without_a_majority_is_unknown: DEFEAT_MEANS_NOT_APPLIED;
-    repeated_round_applies_once: RETRY_IGNORES_HISTORY;
-    rolled_back_owner_abstains: UNSYNCED_OWNER_VOTES;
-    expired_value_does_not_return_on_a_slower_clock: READ_HIDES_EXPIRED;
-    version_rises_across_gc: VERSION_OMITS_EPOCH;
-    version_rises_across_a_purge: VERSION_OMITS_EPOCH;
+    new_proposer_adopts_a_value_that_it_missed: Bug::PrepareIgnoresReplies;
+    returning_proposer_has_lost_its_ballot: Bug::VoteIgnoresRank;
+    read_returns_only_a_chosen_value: Bug::ReadSkipsVotes;
+    proposal_without_a_majority_is_unknown: Bug::DefeatMeansNotApplied;
+    repeated_round_applies_once: Bug::RetryIgnoresHistory;
+    rolled_back_owner_abstains: Bug::UnsyncedOwnerVotes;
+    expired_value_does_not_return_on_a_slower_clock: Bug::ReadHidesExpired;
+    version_rises_across_gc: Bug::VersionOmitsEpoch;
+    version_rises_across_a_purge: Bug::VersionOmitsEpoch;
 }
 
 #[test]

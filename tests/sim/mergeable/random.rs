@@ -14,7 +14,7 @@ use quorate::kv::Update;
 use quorate::kv::admin::WorkerCommand;
 use quorate::node::Node;
 use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
-use quorate::platform::env::{Entropy, Tasks, bugs};
+use quorate::platform::env::{Bug, Entropy, Tasks};
 use quorate::platform::storage::{Durability, Keyspace};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::drive::{Options, RunScenario};
@@ -255,7 +255,7 @@ struct Coverage {
     collected: u64,
 }
 
-fn run(seed: u64, bug: Option<&'static str>, coverage: &mut Coverage) -> Result<(), String> {
+fn run(seed: u64, bug: Option<Bug>, coverage: &mut Coverage) -> Result<(), String> {
     let scenario = SCENARIOS[seed as usize % SCENARIOS.len()];
     let mut options = Options::with(scenario, seed, LENGTH);
     // Comparing the replicas needs members with readable stores.
@@ -334,7 +334,7 @@ fn no_seed_loses_repeats_or_restores_an_update() {
 fn random_runs_detect_a_remove_that_skips_its_floor() {
     // These seeds all select the first scenario.
     let detects = |round: &u64| {
-        run(round * SCENARIOS.len() as u64, Some(bugs::REMOVE_SKIPS_FLOOR), &mut Coverage::default()).is_err()
+        run(round * SCENARIOS.len() as u64, Some(Bug::RemoveSkipsFloor), &mut Coverage::default()).is_err()
     };
     let round = search_seeds(156, 300).find(detects).expect("the bug is not detected");
     eprintln!("the bug is detected in round {round}");

@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate::kv::Update;
 use quorate::node::unstable::redis_port;
 use quorate::options::{Lifetime, ReadOptions, RedisOptions, WriteOptions, WriteRequest};
+use quorate::platform::env::Bug;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::net::CrashKind;
@@ -18,12 +19,10 @@ use crate::harness::{SECOND, kill_and_wait, sim};
 use crate::sweep::quick_or_full;
 use crate::world::{World, id, needs};
 
-type Bug = Option<&'static str>;
-
 const BUCKET: &str = "merged";
 
 /// Starts four nodes. Returns the owners of the key in order, and then the other node.
-async fn start(time: SimTime, mode: &str, broken: Bug) -> (World, [usize; 4]) {
+async fn start(time: SimTime, mode: &str, broken: Option<Bug>) -> (World, [usize; 4]) {
     let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
     let world = World::of(time, Setup { wraps, lag: 0.0, linger: Some(5 * SECOND), ..Setup::new(1, 4) }).await;
     world.configure(BUCKET, json!({"mode": mode})).await;
@@ -70,7 +69,7 @@ impl World {
     }
 }
 
-async fn stale_coordinator_removes_a_member_that_it_missed(time: SimTime, bug: Bug) -> bool {
+async fn stale_coordinator_removes_a_member_that_it_missed(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [first, _, third, _]) = start(time, "set", bug).await;
     world.patch(first, Update::new().insert("kept"), at(Level::All)).await.unwrap();
     world.lose(move |_, to, request| to == third && is_replication(request));
@@ -81,7 +80,7 @@ async fn stale_coordinator_removes_a_member_that_it_missed(time: SimTime, bug: B
     world.merged_value().await == json!(["kept"])
 }
 
-async fn stale_coordinator_keeps_an_extended_key(time: SimTime, bug: Bug) -> bool {
+async fn stale_coordinator_keeps_an_extended_key(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [first, _, third, _]) = start(time, "counter", bug).await;
     let ttl = |w, seconds| WriteOptions { ttl: Lifetime::For(Duration::from_secs(seconds)), ..at(w) };
     world.count(first, 1, ttl(Level::All, 1)).await.unwrap();
@@ -92,7 +91,7 @@ async fn stale_coordinator_keeps_an_extended_key(time: SimTime, bug: Bug) -> boo
     world.merged_value().await == json!(111)
 }
 
-async fn fallback_removes_a_member_that_it_holds_for_another_owner(time: SimTime, bug: Bug) -> bool {
+async fn fallback_removes_a_member_that_it_holds_for_another_owner(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [first, second, third, other]) = start(time, "set", bug).await;
     kill_and_wait(&world.cluster, &[third]).await;
     let sloppy = WriteOptions { sloppy: true, ..at(Level::Count(3)) };
@@ -108,9 +107,9 @@ async fn fallback_removes_a_member_that_it_holds_for_another_owner(time: SimTime
 }
 
 needs! {
-    stale_coordinator_removes_a_member_that_it_missed: REMOVE_SKIPS_FLOOR;
-    stale_coordinator_keeps_an_extended_key: UPDATE_TRUSTS_LOCAL_EXPIRY;
-    fallback_removes_a_member_that_it_holds_for_another_owner: FALLBACK_REMOVES_FROM_ONE_HINT;
+    stale_coordinator_removes_a_member_that_it_missed: Bug::RemoveSkipsFloor;
+    stale_coordinator_keeps_an_extended_key: Bug::UpdateTrustsLocalExpiry;
+    fallback_removes_a_member_that_it_holds_for_another_owner: Bug::FallbackRemovesFromOneHint;
 }
 
 #[test]
@@ -177,7 +176,7 @@ fn redis_counter_does_not_outlive_a_missed_expiry() {
 
 /// Returns the value after an update through a replica that missed a `ttl`, once that has passed.
 #[cfg(feature = "unstable")]
-async fn value_after_missed_ttl(time: SimTime, bug: Bug) -> Value {
+async fn value_after_missed_ttl(time: SimTime, bug: Option<Bug>) -> Value {
     let (world, [first, _, third, _]) = start(time, "counter", bug).await;
     world.count(first, 1, at(Level::All)).await.unwrap();
     world.lose(move |_, to, request| to == third && is_replication(request));
@@ -193,14 +192,14 @@ async fn value_after_missed_ttl(time: SimTime, bug: Bug) -> Value {
 #[cfg(feature = "unstable")]
 fn update_that_missed_a_ttl_does_not_cancel_it() {
     assert_eq!(sim(1, |time| value_after_missed_ttl(time, None)), Value::Null);
-    let bug = Some(quorate::platform::env::unstable::KEEP_UNSEEN_VERSIONS);
+    let bug = Some(Bug::KeepUnseenVersions);
     assert_eq!(sim(1, |time| value_after_missed_ttl(time, bug)), json!(111));
 }
 
 #[test]
 #[cfg(feature = "unstable")]
 fn expired_key_is_not_restarted_without_a_read_at_the_level_of_the_update() {
-    for bug in [None, Some(quorate::platform::env::unstable::WRITE_AFTER_FAILED_READ)] {
+    for bug in [None, Some(Bug::WriteAfterFailedRead)] {
         sim(1, |time| async move {
             let (world, [first, _, third, _]) = start(time, "counter", bug).await;
             let ttl = |w, seconds: u32| WriteOptions { ttl: Lifetime::For(seconds * SECOND), ..at(w) };

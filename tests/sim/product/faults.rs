@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join3;
 use quorate::node::Config;
-use quorate::platform::env::{Entropy, Tasks};
+use quorate::platform::env::{Bug, Entropy, Tasks};
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::faults::{SimFault, SimFaultKind};
@@ -23,7 +23,7 @@ use crate::harness::{SECOND, start_machines};
 use crate::sweep::{pick, up_to};
 use crate::world::World;
 
-pub(super) async fn start(time: SimTime, seed: u64, plan: &Plan, broken: Option<&'static str>) -> World {
+pub(super) async fn start(time: SimTime, seed: u64, plan: &Plan, broken: Option<Bug>) -> World {
     let setup = Setup {
         partitions: 8,
         linger: plan.has_gc.then_some(3 * SECOND),

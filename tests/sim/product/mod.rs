@@ -27,11 +27,6 @@ mod run;
 mod settings;
 mod undo;
 
-use quorate::platform::env::unstable::{
-    CHANGE_IN_STALE_LAYOUT, IGNORE_FENCE, IGNORE_RETRY_AGE, KEEP_UNSEEN_VERSIONS, PURGE_DESPITE_CUT,
-    SERVE_WITHOUT_SETTINGS, TRUST_LONE_CLOCK, TRUST_REACHABLE_CLOCKS,
-};
-
 use self::check::Rule;
 use self::coverage::{Coverage, Event};
 use self::history::Timing;
@@ -39,6 +34,7 @@ use self::plan::{Kind, Plan};
 use self::run::{Failure, simulate};
 use crate::random_faults::log_if_requested;
 use crate::sweep::{quick_or_full, search_seeds};
+use quorate::platform::env::Bug;
 
 /// Asserts that no seed fails. Returns the number of seeds, and what they have exercised.
 fn sweep(plan_of: fn(u64) -> Plan, default_count: u64) -> (u64, Coverage) {
@@ -106,61 +102,61 @@ fn no_seed_applies_a_late_copy() {
 fn without_the_memory_of_requests_a_late_copy_applies_in_each_kind_of_bucket() {
     for (seed, kind) in (1..).zip(Kind::ALL) {
         let plan = Plan { busy_keys: vec![kind], ..Plan::with_late_copies(seed).without_outages() };
-        let result = simulate(seed, &plan, Some(IGNORE_RETRY_AGE), &Coverage::default());
+        let result = simulate(seed, &plan, Some(Bug::IgnoreRetryAge), &Coverage::default());
         assert!(matches!(result, Err(Failure::LateCopy(_))), "{kind:?}");
     }
 }
 
 /// Searches for a seed that breaks the `wanted` rule when `bug` is injected.
-fn search(plan_of: fn(u64) -> Plan, first: u64, bug: &'static str, wanted: Rule) {
+fn search(plan_of: fn(u64) -> Plan, first: u64, bug: Bug, wanted: Rule) {
     for seed in search_seeds(first, 1000) {
         let Err(Failure::Violations(found)) = simulate(seed, &plan_of(seed), Some(bug), &Coverage::default()) else {
             continue;
         };
         if let Some(violation) = found.iter().find(|violation| violation.rule == wanted) {
-            eprintln!("{bug} is detected with seed {seed}: {violation}");
+            eprintln!("{bug:?} is detected with seed {seed}: {violation}");
             return;
         }
     }
-    panic!("{bug} is not detected as {wanted:?}");
+    panic!("{bug:?} is not detected as {wanted:?}");
 }
 
 #[test]
 fn without_fences_a_write_that_races_with_a_creation_is_lost() {
-    search(Plan::basic, 19, IGNORE_FENCE, Rule::Lost(Timing::BeforeCreation));
+    search(Plan::basic, 19, Bug::IgnoreFence, Rule::Lost(Timing::BeforeCreation));
 }
 
 #[test]
 fn without_fences_a_write_through_a_node_that_lacks_the_new_bucket_is_lost() {
-    search(Plan::basic, 39, IGNORE_FENCE, Rule::Lost(Timing::CreatedElsewhere));
+    search(Plan::basic, 39, Bug::IgnoreFence, Rule::Lost(Timing::CreatedElsewhere));
 }
 
 #[test]
 fn without_a_second_round_a_blind_write_leaves_an_earlier_value() {
-    search(Plan::basic, 35, KEEP_UNSEEN_VERSIONS, Rule::SurvivedBlindWrite);
+    search(Plan::basic, 35, Bug::KeepUnseenVersions, Rule::SurvivedBlindWrite);
 }
 
 #[test]
 fn without_a_majority_of_all_clocks_a_quorum_write_expires_early() {
-    search(Plan::with_overlaps, 18, TRUST_REACHABLE_CLOCKS, Rule::ExpiredEarly { is_mergeable: false });
+    search(Plan::with_overlaps, 18, Bug::TrustReachableClocks, Rule::ExpiredEarly { is_mergeable: false });
 }
 
 #[test]
 fn without_a_lasting_verdict_a_cut_off_clock_resets_a_mergeable_value() {
-    search(Plan::with_overlaps, 5, TRUST_LONE_CLOCK, Rule::ExpiredEarly { is_mergeable: true });
+    search(Plan::with_overlaps, 5, Bug::TrustLoneClock, Rule::ExpiredEarly { is_mergeable: true });
 }
 
 #[test]
 fn without_a_read_at_startup_a_node_uses_old_settings() {
-    search(Plan::with_overlaps, 109, SERVE_WITHOUT_SETTINGS, Rule::StartedWithOldSettings);
+    search(Plan::with_overlaps, 109, Bug::ServeWithoutSettings, Rule::StartedWithOldSettings);
 }
 
 #[test]
 fn without_the_layout_of_a_majority_a_change_has_no_effect() {
-    search(Plan::with_overlaps, 386, CHANGE_IN_STALE_LAYOUT, Rule::SettingWithoutEffect);
+    search(Plan::with_overlaps, 386, Bug::ChangeInStaleLayout, Rule::SettingWithoutEffect);
 }
 
 #[test]
 fn without_its_check_and_marks_a_purge_loses_later_writes() {
-    search(Plan::with_overlaps, 99, PURGE_DESPITE_CUT, Rule::LostToEarlierPurge);
+    search(Plan::with_overlaps, 99, Bug::PurgeDespiteCut, Rule::LostToEarlierPurge);
 }

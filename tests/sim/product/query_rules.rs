@@ -2,8 +2,7 @@
 
 use quorate::kv::admin::WorkerCommand;
 use quorate::options::WriteOptions;
-use quorate::platform::env::Entropy;
-use quorate::platform::env::unstable as bugs;
+use quorate::platform::env::{Bug, Entropy};
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use serde_json::json;
 
@@ -22,57 +21,57 @@ use crate::sweep::search_seeds;
 use crate::world::World;
 
 /// Searches for a random run in which `bug` makes a query wrong.
-fn search(first: u64, bug: &'static str) {
+fn search(first: u64, bug: Bug) {
     for seed in search_seeds(first, 200) {
         let plan = Plan::for_queries(seed).without_outages();
         if let Err(Failure::Violations(found)) = simulate(seed, &plan, Some(bug), &Coverage::default())
             && let Some(violation) = found.iter().find(|violation| violation.is_in_query)
         {
-            eprintln!("{bug} is detected with seed {seed}: {violation}");
+            eprintln!("{bug:?} is detected with seed {seed}: {violation}");
             assert!(simulate(seed, &plan, None, &Coverage::default()).is_ok(), "seed {seed} fails without the bug");
             return;
         }
     }
-    panic!("{bug} is not detected");
+    panic!("{bug:?} is not detected");
 }
 
 #[test]
 fn query_needs_a_quorum() {
-    search(1, bugs::QUERY_ASKS_ONE_REPLICA);
+    search(1, Bug::QueryAsksOneReplica);
 }
 
 #[test]
 fn query_needs_built_indexes() {
-    search(4, bugs::QUERY_USES_UNBUILT_INDEX);
+    search(4, Bug::QueryUsesUnbuiltIndex);
 }
 
 #[test]
 fn query_needs_every_partition() {
-    search(1, bugs::QUERY_HIDES_GAPS);
+    search(1, Bug::QueryHidesGaps);
 }
 
 #[test]
 fn row_that_a_reply_lacks_must_be_read() {
-    search(3, bugs::QUERY_IGNORES_SILENCE);
+    search(3, Bug::QueryIgnoresSilence);
 }
 
 #[test]
 fn row_whose_digests_differ_must_be_read() {
-    search(5, bugs::RANGE_TRUSTS_ONE_REPLY);
+    search(5, Bug::RangeTrustsOneReply);
 }
 
 #[test]
 fn row_that_was_read_must_match_again() {
-    search(2, bugs::QUERY_SKIPS_SECOND_MATCH);
+    search(2, Bug::QuerySkipsSecondMatch);
 }
 
 #[test]
 fn cursor_must_follow_the_last_settled_row() {
-    search(4, bugs::QUERY_CURSOR_SKIPS_ROWS);
+    search(4, Bug::QueryCursorSkipsRows);
 }
 
 /// Runs a script on three nodes and an indexed bucket whose keys have one item each. Returns the first rule broken.
-fn run_script(broken: Option<&'static str>, script: impl AsyncFnOnce(&BucketRun<'_>)) -> Option<Rule> {
+fn run_script(broken: Option<Bug>, script: impl AsyncFnOnce(&BucketRun<'_>)) -> Option<Rule> {
     let seed = 1;
     sim(seed, |time| async move {
         let wraps = NodeWrappers { broken, ..NodeWrappers::default() };
@@ -120,8 +119,8 @@ fn round_must_end_at_the_last_entry_that_all_replicas_have_scanned() {
         query.send(bucket, 2, Consistency::QUORUM).await.unwrap();
     };
     assert_eq!(run_script(None, script), None);
-    for bug in [bugs::QUERY_ENDS_AT_LAST_MATCH, bugs::QUERY_PASSES_SHORT_REPLY] {
-        assert_eq!(run_script(Some(bug), script), Some(Rule::Lost(Timing::Created)), "{bug}");
+    for bug in [Bug::QueryEndsAtLastMatch, Bug::QueryPassesShortReply] {
+        assert_eq!(run_script(Some(bug), script), Some(Rule::Lost(Timing::Created)), "{bug:?}");
     }
 }
 
@@ -141,5 +140,5 @@ fn reply_must_leave_out_other_partitions() {
         Query { terms: old_term..old_term + 1, ..Query::ALL }.send(bucket, joiner, Consistency::QUORUM).await.unwrap();
     };
     assert_eq!(run_script(None, script), None);
-    assert_eq!(run_script(Some(bugs::QUERY_LISTS_UNASKED_PARTITIONS), script), Some(Rule::SurvivedBlindWrite));
+    assert_eq!(run_script(Some(Bug::QueryListsUnaskedPartitions), script), Some(Rule::SurvivedBlindWrite));
 }

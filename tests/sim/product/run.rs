@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use quorate::kv::admin::BucketView;
-use quorate::platform::env::Entropy;
+use quorate::platform::env::{Bug, Entropy};
 use quorate::sim::cluster::Cluster;
 use quorate::{Error, ErrorCode, Kv, Node, ObjectId, Outcome};
 
@@ -148,7 +148,7 @@ impl<'a> BucketRun<'a> {
     }
 }
 
-pub(super) fn simulate(seed: u64, plan: &Plan, bug: Option<&'static str>, coverage: &Coverage) -> Result<(), Failure> {
+pub(super) fn simulate(seed: u64, plan: &Plan, bug: Option<Bug>, coverage: &Coverage) -> Result<(), Failure> {
     let entropy = &Entropy::seeded(!seed);
     sim(seed, |time| async move {
         let world = &Box::pin(faults::start(time, seed, plan, bug)).await;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quorate::node::unstable::{RedisPort, redis_port};
 use quorate::options::RedisOptions;
-use quorate::platform::env::Entropy;
+use quorate::platform::env::{Bug, Entropy};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::net::{CrashKind, Link};
 use quorate::{Bucket, Kv};
@@ -117,18 +117,14 @@ impl World {
 }
 
 /// Runs `round` for each fault, on a network that delays and repeats some messages.
-fn run(
-    seed: u64,
-    bug: Option<&'static str>,
-    round: impl AsyncFn(&World, Fault) -> Result<(), String>,
-) -> Result<(), String> {
+fn run(seed: u64, bug: Option<Bug>, round: impl AsyncFn(&World, Fault) -> Result<(), String>) -> Result<(), String> {
     run_with(RedisOptions::default(), seed, bug, round)
 }
 
 fn run_with(
     options: RedisOptions,
     seed: u64,
-    bug: Option<&'static str>,
+    bug: Option<Bug>,
     round: impl AsyncFn(&World, Fault) -> Result<(), String>,
 ) -> Result<(), String> {
     sim(seed, |time| async move {
@@ -176,7 +172,7 @@ fn check_seeds(run: impl Fn(u64) -> Result<(), String>) {
 }
 
 /// Checks that one of the first seeds detects a removed rule.
-fn check_detected(bug: &'static str, run: impl Fn(u64, Option<&'static str>) -> Result<(), String>) {
+fn check_detected(bug: Bug, run: impl Fn(u64, Option<Bug>) -> Result<(), String>) {
     let violation = (0..20).find_map(|seed| run(seed, Some(bug)).err());
-    eprintln!("{bug}: {}", violation.unwrap_or_else(|| panic!("no seed detects {bug:?}")));
+    eprintln!("{bug:?}: {}", violation.unwrap_or_else(|| panic!("no seed detects {bug:?}")));
 }

@@ -1,10 +1,10 @@
 //! A subscriber gets every later message once and in order, or is disconnected before the gap.
 
+use quorate::platform::env::Bug;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use quorate::platform::env::unstable;
 
 use super::{Fault, NODES, World, check_detected, check_seeds, run};
 use crate::harness::SECOND;
@@ -123,11 +123,12 @@ fn no_subscriber_misses_a_message_silently() {
 
 #[test]
 fn a_subscriber_is_misled_without_each_rule() {
-    use unstable::{
-        PUBLISHER_DOES_NOT_WAIT, PUBLISHER_HIDES_LOSS, SUBSCRIBER_GETS_OLD_BATCH, SUBSCRIBER_OUTLIVES_PUBLISHER,
-    };
-    for bug in [SUBSCRIBER_GETS_OLD_BATCH, PUBLISHER_HIDES_LOSS, SUBSCRIBER_OUTLIVES_PUBLISHER, PUBLISHER_DOES_NOT_WAIT]
-    {
+    for bug in [
+        Bug::SubscriberGetsOldBatch,
+        Bug::PublisherHidesLoss,
+        Bug::SubscriberOutlivesPublisher,
+        Bug::PublisherDoesNotWait,
+    ] {
         check_detected(bug, |seed, bug| run(seed, bug, round));
     }
 }

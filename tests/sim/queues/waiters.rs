@@ -1,11 +1,11 @@
 //! No waiter sleeps beside an element, no element is taken twice, and no tracking client keeps an old value.
 
+use quorate::platform::env::Bug;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::platform::env::unstable;
 
 use super::{Fault, NODES, World, check_detected, check_seeds, run};
 use crate::harness::SECOND;
@@ -142,8 +142,7 @@ fn no_waiter_sleeps_beside_an_element() {
 
 #[test]
 fn a_waiter_sleeps_without_each_rule() {
-    use unstable::{WAITER_IGNORES_CHANGE_DURING_PROBE, WAITER_SKIPS_FIRST_PROBE, WAITER_SLEEPS_AFTER_FAILURE};
-    for bug in [WAITER_SKIPS_FIRST_PROBE, WAITER_SLEEPS_AFTER_FAILURE, WAITER_IGNORES_CHANGE_DURING_PROBE] {
+    for bug in [Bug::WaiterSkipsFirstProbe, Bug::WaiterSleepsAfterFailure, Bug::WaiterIgnoresChangeDuringProbe] {
         check_detected(bug, |seed, bug| run(seed, bug, waiters));
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate::kv::WriteOptions;
 use quorate::node::Config;
-use quorate::platform::env::Entropy;
+use quorate::platform::env::{Bug, Entropy};
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::net::CrashKind;
@@ -151,7 +151,7 @@ struct Run {
 }
 
 impl Run {
-    async fn start(time: SimTime, seed: u64, plan: Plan, broken: Option<&'static str>) -> Self {
+    async fn start(time: SimTime, seed: u64, plan: Plan, broken: Option<Bug>) -> Self {
         let build = async |wraps| {
             let setup = Setup { wraps, ..Setup::new(seed, plan.founders) };
             start_cluster(time, setup, move |machine, config| plan.place(machine, config)).await

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate::kv::admin::layouts::{AbortRequest, ForceRequest, SkipRequest};
-use quorate::platform::env::unstable::{DECIDE_ON_OWN_VIEW, GIVE_DESPITE_BROKEN_LINK, JOINERS_VOTE};
+use quorate::platform::env::Bug;
 use quorate::platform::transport::messages::RequestBody;
 use serde_json::json;
 
@@ -43,7 +43,7 @@ impl Run {
 }
 
 /// Returns the number of layouts that are chosen while one member of three cannot reach the joiner.
-fn layouts_beside_a_cut_link(length: Duration, bug: Option<&'static str>) -> u64 {
+fn layouts_beside_a_cut_link(length: Duration, bug: Option<Bug>) -> u64 {
     sim(1, |time| async move {
         let run = Box::pin(Run::start(time, 1, plan(3, 1, 4), bug)).await;
         run.admit_joiners().await;
@@ -65,13 +65,13 @@ fn layouts_beside_a_cut_link(length: Duration, bug: Option<&'static str>) -> u64
 #[test]
 fn one_member_cannot_abort_a_join() {
     assert_eq!(layouts_beside_a_cut_link(70 * SECOND, None), 0);
-    assert!(layouts_beside_a_cut_link(70 * SECOND, Some(DECIDE_ON_OWN_VIEW)) > 0);
+    assert!(layouts_beside_a_cut_link(70 * SECOND, Some(Bug::DecideOnOwnView)) > 0);
 }
 
 #[test]
 fn stalled_join_is_not_repeated_while_a_link_is_broken() {
     assert_eq!(layouts_beside_a_cut_link(150 * SECOND, None), 1);
-    assert!(layouts_beside_a_cut_link(150 * SECOND, Some(GIVE_DESPITE_BROKEN_LINK)) > 1);
+    assert!(layouts_beside_a_cut_link(150 * SECOND, Some(Bug::GiveDespiteBrokenLink)) > 1);
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn joiners_of_a_region_that_is_cut_off_stay_members() {
         })
     };
     assert_eq!(members_after_the_cut(None), 6);
-    assert_eq!(members_after_the_cut(Some(JOINERS_VOTE)), 3);
+    assert_eq!(members_after_the_cut(Some(Bug::JoinersVote)), 3);
 }
 
 #[test]

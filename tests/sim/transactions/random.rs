@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::options::{Lifetime, ReadOptions, WriteRequest};
-use quorate::platform::env::{Entropy, Tasks, rare_paths, unstable};
+use quorate::platform::env::{Bug, Entropy, Tasks, rare_paths};
 use quorate::platform::storage::Durability;
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::drive::{Options, RunScenario};
@@ -220,7 +220,7 @@ fn dense(seed: u64) -> Options {
     options
 }
 
-fn run(seed: u64, options: Options, bug: Option<&'static str>, coverage: &mut Coverage) -> Result<(), String> {
+fn run(seed: u64, options: Options, bug: Option<Bug>, coverage: &mut Coverage) -> Result<(), String> {
     let setup = Setup {
         durability: Durability::Flush,
         linger: Some(3 * SECOND),
@@ -283,28 +283,28 @@ fn no_seed_breaks_strict_serializability() {
 
 #[test]
 fn random_runs_fail_without_each_rule() {
-    let is_detected = |bug: &&'static str| {
+    let is_detected = |bug: &Bug| {
         // Few seeds show these two, so their searches start at known ones.
         let first = match *bug {
-            unstable::READ_PASSES_LOCK => 124,
-            unstable::REUSE_UNRELEASED_SLOT => 62,
+            Bug::ReadPassesLock => 124,
+            Bug::ReuseUnreleasedSlot => 62,
             _ => 1,
         };
         let found = crate::sweep::search_seeds(first, 200)
             .find_map(|seed| Some((seed, run(seed, dense(seed), Some(bug), &mut Coverage::default()).err()?)));
-        eprintln!("{bug}: {found:?}");
+        eprintln!("{bug:?}: {found:?}");
         found.is_some()
     };
     let bugs = [
-        unstable::READ_PASSES_LOCK,
-        unstable::SKIP_VALIDATION,
-        unstable::VALIDATION_IGNORES_LOCK,
-        unstable::NO_RERUN_AFTER_LOCK,
-        unstable::SETTLE_WITHOUT_RAISE,
-        unstable::SETTLE_DROPS_WRITE,
-        unstable::REUSE_UNRELEASED_SLOT,
-        unstable::UNKNOWN_COMMIT_MEANS_ABORTED,
-        unstable::IGNORE_RECEIPT,
+        Bug::ReadPassesLock,
+        Bug::SkipValidation,
+        Bug::ValidationIgnoresLock,
+        Bug::NoRerunAfterLock,
+        Bug::SettleWithoutRaise,
+        Bug::SettleDropsWrite,
+        Bug::ReuseUnreleasedSlot,
+        Bug::UnknownCommitMeansAborted,
+        Bug::IgnoreReceipt,
     ];
     let missed: Vec<_> = bugs.into_iter().filter(|bug| !is_detected(bug)).collect();
     assert!(missed.is_empty(), "{missed:?}");

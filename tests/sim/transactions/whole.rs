@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::platform::env::unstable;
+use quorate::platform::env::Bug;
 use quorate::sim::cluster::{Cluster, Setup};
 use quorate::{Bucket, Kv};
 use serde_json::json;
@@ -36,7 +36,7 @@ async fn under_load(cluster: &Cluster, event: impl Future<Output = ()>) -> u64 {
 }
 
 /// Returns the sum of the balances in a cluster restored from a snapshot whose copies are made at different times.
-fn restored_total(seed: u64, stall: Duration, bug: Option<&'static str>) -> i64 {
+fn restored_total(seed: u64, stall: Duration, bug: Option<Bug>) -> i64 {
     sim(seed, |time| async move {
         let (cluster, late) = bootstrap(time, Setup::new(seed, 5), bug).await;
         let (node, bucket) = (cluster.node(0).unwrap(), Bucket::new(BUCKET).unwrap());
@@ -68,7 +68,7 @@ fn snapshot_restores_whole_transactions_only_if_they_pause() {
             assert_eq!(restored_total(seed, stall, None), 0, "seed {seed}, {stall:?}");
         }
     }
-    assert!((0..8).any(|seed| restored_total(seed, SECOND, Some(unstable::COMMIT_DURING_SNAPSHOT)) != 0));
+    assert!((0..8).any(|seed| restored_total(seed, SECOND, Some(Bug::CommitDuringSnapshot)) != 0));
 }
 
 #[test]

@@ -19,7 +19,7 @@ use quorate::kv::{
 };
 use quorate::listing::{KeyPage, ListOptions};
 use quorate::options::{ReadOptions, WriteOptions, WriteRequest};
-use quorate::platform::env::{BoxFuture, Entropy, Env, bugs};
+use quorate::platform::env::{BoxFuture, Bug, Entropy, Env};
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::{NodeWrappers, Setup};
 use quorate::sim::time::SimTime;
@@ -31,34 +31,32 @@ use crate::intercept::{Call, Response, intercepting};
 use crate::sweep::{is_full, quick_or_full};
 use crate::world::{World, id, is_message, needs};
 
-type Bug = Option<&'static str>;
-
 /// Time within which a change is noticed without a fault, and after one.
 const PROMPT: Duration = Duration::from_millis(200);
 const BOUND: Duration = Duration::from_secs(4);
 const FOREVER: Duration = Duration::from_secs(300);
 
 needs! {
-    wait_sees_put_delete_and_expiry_in_every_mode: WATCH_SKIPS_CACHE_CHANGES, WAIT_IGNORES_EXPIRY;
-    wait_sees_a_change_during_its_read: WAIT_IGNORES_CHANGE_DURING_READ;
-    wait_sees_a_commit_that_began_before_it: WATCH_SKIPS_PREPARED_COMMITS;
-    wait_sees_a_purge: WATCH_IGNORES_LAYOUT;
-    wait_polls_among_silent_members: WAIT_TRUSTS_SILENT_MEMBER;
-    cursor_from_before_a_restart_is_reset: WATCH_IGNORES_LOG_ID;
-    near_cache_drops_a_racing_read: NEAR_CACHE_KEEPS_RACING_READ;
-    near_cache_learns_of_a_write_during_a_cut: WATCH_IGNORES_MEMBER_RESET, NEAR_CACHE_IGNORES_RESET;
-    near_cache_drops_what_a_lost_replica_returned: WATCH_IGNORES_LOST_MEMBER;
-    near_cache_drops_what_a_suspect_owner_returned: WATCH_IGNORES_SUSPECT_CACHE;
-    near_cache_hears_from_a_new_member: WATCH_IGNORES_NEW_MEMBER;
-    stalled_near_cache_costs_a_bounded_log_and_is_reset: WATCH_HIDES_GAP;
+    wait_sees_put_delete_and_expiry_in_every_mode: Bug::WatchSkipsCacheChanges, Bug::WaitIgnoresExpiry;
+    wait_sees_a_change_during_its_read: Bug::WaitIgnoresChangeDuringRead;
+    wait_sees_a_commit_that_began_before_it: Bug::WatchSkipsPreparedCommits;
+    wait_sees_a_purge: Bug::WatchIgnoresLayout;
+    wait_polls_among_silent_members: Bug::WaitTrustsSilentMember;
+    cursor_from_before_a_restart_is_reset: Bug::WatchIgnoresLogId;
+    near_cache_drops_a_racing_read: Bug::NearCacheKeepsRacingRead;
+    near_cache_learns_of_a_write_during_a_cut: Bug::WatchIgnoresMemberReset, Bug::NearCacheIgnoresReset;
+    near_cache_drops_what_a_lost_replica_returned: Bug::WatchIgnoresLostMember;
+    near_cache_drops_what_a_suspect_owner_returned: Bug::WatchIgnoresSuspectCache;
+    near_cache_hears_from_a_new_member: Bug::WatchIgnoresNewMember;
+    stalled_near_cache_costs_a_bounded_log_and_is_reset: Bug::WatchHidesGap;
 }
 
-fn setup(seed: u64, broken: Bug) -> Setup {
+fn setup(seed: u64, broken: Option<Bug>) -> Setup {
     Setup { wraps: NodeWrappers { broken, ..NodeWrappers::default() }, lag: 0.0, ..Setup::new(seed, 4) }
 }
 
 /// Starts four nodes whose key `b/k` is `old`, and returns them in order of ownership.
-async fn four_nodes(time: SimTime, bug: Bug, settings: serde_json::Value) -> (World, [usize; 4]) {
+async fn four_nodes(time: SimTime, bug: Option<Bug>, settings: serde_json::Value) -> (World, [usize; 4]) {
     let world = World::of(time, setup(1, bug)).await;
     world.configure("b", settings).await;
     let machines = world.by_ownership("b");
@@ -122,7 +120,7 @@ async fn value_after(
     answer.as_ref().map(text)
 }
 
-async fn wait_sees_put_delete_and_expiry_in_every_mode(time: SimTime, bug: Bug) -> bool {
+async fn wait_sees_put_delete_and_expiry_in_every_mode(time: SimTime, bug: Option<Bug>) -> bool {
     let world = World::of(time, setup(1, bug)).await;
     let modes = [
         json!({"blind_writes": "overwrite"}),
@@ -168,7 +166,7 @@ async fn wait_sees_put_delete_and_expiry_in_every_mode(time: SimTime, bug: Bug) 
     true
 }
 
-async fn wait_sees_a_change_during_its_read(time: SimTime, bug: Bug) -> bool {
+async fn wait_sees_a_change_during_its_read(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, b, c, _]) = four_nodes(time, bug, store()).await;
     let (waiter, writer) = (node(&world, b), node(&world, a));
     // The read waits for `c`, which reports nothing.
@@ -178,7 +176,7 @@ async fn wait_sees_a_change_during_its_read(time: SimTime, bug: Bug) -> bool {
     value_after(time, (&waiter, key(), Level::All), BOUND, put(&writer, key(), "new")).await.is_some()
 }
 
-async fn wait_sees_a_commit_that_began_before_it(time: SimTime, bug: Bug) -> bool {
+async fn wait_sees_a_commit_that_began_before_it(time: SimTime, bug: Option<Bug>) -> bool {
     let world = World::of(time, Setup { lag: 1.0, ..setup(1, bug) }).await;
     world.configure("b", json!({"n": 1, "mode": "lww"})).await;
     let (owner, mut holds) = (node(&world, world.by_ownership("b")[0]), true);
@@ -195,7 +193,7 @@ async fn wait_sees_a_commit_that_began_before_it(time: SimTime, bug: Bug) -> boo
     holds
 }
 
-async fn wait_sees_a_purge(time: SimTime, bug: Bug) -> bool {
+async fn wait_sees_a_purge(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, _, _, d]) = four_nodes(time, bug, store()).await;
     let purge = async { drop(node(&world, a).purge_bucket(key().bucket, BOUND).await.unwrap()) };
     value_after(time, (&node(&world, d), key(), Level::Quorum), BOUND, purge).await == Some(String::new())
@@ -211,7 +209,7 @@ fn send_to_silent_member(mut call: Call) -> Response {
     call.send()
 }
 
-async fn wait_polls_among_silent_members(time: SimTime, bug: Bug) -> bool {
+async fn wait_polls_among_silent_members(time: SimTime, bug: Option<Bug>) -> bool {
     let mut setup = setup(1, bug);
     setup.wraps.transport = intercepting(None, send_to_silent_member).transport;
     let cluster = start_cluster(time, setup, |_, _| {}).await;
@@ -223,7 +221,7 @@ async fn wait_polls_among_silent_members(time: SimTime, bug: Bug) -> bool {
     seen.is_some()
 }
 
-async fn cursor_from_before_a_restart_is_reset(time: SimTime, bug: Bug) -> bool {
+async fn cursor_from_before_a_restart_is_reset(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, _, _, d]) = four_nodes(time, bug, store()).await;
     let poll = async |cursor| node(&world, d).invalidations(key().bucket, cursor, PROMPT).await.unwrap();
     let before = poll(None).await.cursor;
@@ -331,7 +329,7 @@ async fn cached(near: &NearCache, id: ObjectId) -> String {
     text(&near.get(id, at(Level::One)).await.unwrap())
 }
 
-async fn near_cache_drops_a_racing_read(time: SimTime, bug: Bug) -> bool {
+async fn near_cache_drops_a_racing_read(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, _, _, d]) = four_nodes(time, bug, store()).await;
     let (near, client) = near_cache(&world, a, d);
     cached(&near, id("b", "other")).await;
@@ -344,7 +342,7 @@ async fn near_cache_drops_a_racing_read(time: SimTime, bug: Bug) -> bool {
     cached(&near, key()).await == "new"
 }
 
-async fn near_cache_learns_of_a_write_during_a_cut(time: SimTime, bug: Bug) -> bool {
+async fn near_cache_learns_of_a_write_during_a_cut(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, _, _, d]) = four_nodes(time, bug, store()).await;
     let (near, _) = near_cache(&world, a, d);
     cached(&near, key()).await;
@@ -357,7 +355,7 @@ async fn near_cache_learns_of_a_write_during_a_cut(time: SimTime, bug: Bug) -> b
     cached(&near, key()).await == "new"
 }
 
-async fn near_cache_drops_what_a_lost_replica_returned(time: SimTime, bug: Bug) -> bool {
+async fn near_cache_drops_what_a_lost_replica_returned(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, _, c, d]) = four_nodes(time, bug, store()).await;
     world.lose(move |from, to, body| {
         (from == c || to == c) && !matches!(body, RequestBody::Named(_) | RequestBody::Heartbeat(_))
@@ -371,7 +369,7 @@ async fn near_cache_drops_what_a_lost_replica_returned(time: SimTime, bug: Bug) 
     cached(&near, key()).await == "new"
 }
 
-async fn near_cache_drops_what_a_suspect_owner_returned(time: SimTime, bug: Bug) -> bool {
+async fn near_cache_drops_what_a_suspect_owner_returned(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, _, _, d]) = four_nodes(time, bug, json!({"role": "cache", "ttl": "1h"})).await;
     let (near, _) = near_cache(&world, a, d);
     cached(&near, key()).await;
@@ -386,7 +384,7 @@ async fn near_cache_drops_what_a_suspect_owner_returned(time: SimTime, bug: Bug)
     cached(&near, key()).await == "new"
 }
 
-async fn near_cache_hears_from_a_new_member(time: SimTime, bug: Bug) -> bool {
+async fn near_cache_hears_from_a_new_member(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, _, _, d]) = four_nodes(time, bug, json!({"n": 1, "mode": "lww"})).await;
     let (near, _) = near_cache(&world, a, d);
     cached(&near, key()).await;
@@ -406,7 +404,7 @@ async fn near_cache_hears_from_a_new_member(time: SimTime, bug: Bug) -> bool {
     cached(&near, id).await == "new"
 }
 
-async fn stalled_near_cache_costs_a_bounded_log_and_is_reset(time: SimTime, bug: Bug) -> bool {
+async fn stalled_near_cache_costs_a_bounded_log_and_is_reset(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [a, _, _, d]) = four_nodes(time, bug, store()).await;
     let ((near, client), writer) = (near_cache(&world, a, d), node(&world, a));
     cached(&near, key()).await;
@@ -498,7 +496,7 @@ fn waits_are_limited_take_no_admission_slot_and_end_at_a_drain() {
 
 /// Writes, and injects faults, while one node runs a waiter and a near cache. Returns the first moment at which either
 /// lags what plain reads on that node have returned for [`BOUND`].
-async fn first_miss_under_random_faults(time: SimTime, seed: u64, bug: Bug) -> Option<String> {
+async fn first_miss_under_random_faults(time: SimTime, seed: u64, bug: Option<Bug>) -> Option<String> {
     let (world, entropy) = (World::of(time, setup(seed, bug)).await, Entropy::seeded(seed));
     let modes = [store(), json!({"role": "cache", "ttl": "1h"}), json!({"role": "cache", "backing": "s", "ttl": "1h"})];
     world.configure("b", modes[seed as usize % modes.len()].clone()).await;
@@ -574,7 +572,7 @@ fn no_change_is_missed_under_random_faults() {
         assert_eq!(miss, None, "seed {seed}");
     }
     if is_full() {
-        let bug = Some(bugs::NEAR_CACHE_IGNORES_RESET);
+        let bug = Some(Bug::NearCacheIgnoresReset);
         let misses = |seed| sim(seed, |time| Box::pin(first_miss_under_random_faults(time, seed, bug))).is_some();
         assert!((1..=60).any(misses), "the schedules do not need resets");
     }

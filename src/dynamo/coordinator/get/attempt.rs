@@ -17,7 +17,7 @@ use crate::dynamo::coordinator::replies::{check_quorum, is_layout_mismatch, quor
 use crate::dynamo::coordinator::state::{Coordinator, Inner, time_left};
 use crate::dynamo::replica::{MergeRequest, ReplicaError};
 use crate::kv::{Counted, Error, ErrorCode};
-use crate::platform::env::{BoxFuture, bugs};
+use crate::platform::env::BoxFuture;
 use crate::platform::request::Step;
 use crate::platform::transport::RpcError;
 use crate::platform::transport::messages::{RefusalCode, Write};
@@ -270,7 +270,7 @@ impl ReadAttempt {
             Event::Replied(from, reply, under) => {
                 let all =
                     if matches!(reply, ReplicaReply::NoVote(_)) { self.epochs } else { self.epochs.combine(under) };
-                if all.spans_seal() && !self.coordinator.inner.env.buggify.breaks(bugs::READ_SPANS_SEAL) {
+                if all.spans_seal() {
                     self.recover_if_rolled_back(all.sealed);
                     // Before the response, this invalidates the attempt. After it, a later read repairs stale replicas.
                     if self.answer.is_none() {

@@ -10,7 +10,7 @@ use crate::dynamo::coordinator::pending::Pending;
 use crate::dynamo::coordinator::ranking::Ranking;
 use crate::dynamo::coordinator::state::{Coordinator, time_left};
 use crate::kv::RepairMode;
-use crate::platform::env::{BoxFuture, Clock, unstable};
+use crate::platform::env::{BoxFuture, Clock, rare_paths};
 use crate::protocol::quorum::{Level, Requirement, SimpleQuorum};
 use crate::protocol::types::{Mono, StoreId, TimeLimit};
 
@@ -73,7 +73,8 @@ impl FirstRound {
 
         let (_, explain_from) = coordinator.recorder(read.explain, began);
         let needs_explain = |now| explain_from.is_some_and(|from| from <= now);
-        if requirements.floor.is_some() || needs_explain(self.started) || env.buggify.at(unstable::NO_SHORT_READ_PATH) {
+        if requirements.floor.is_some() || needs_explain(self.started) || env.buggify.at(rare_paths::NO_SHORT_READ_PATH)
+        {
             return None;
         }
 

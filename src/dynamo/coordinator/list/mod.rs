@@ -40,7 +40,7 @@ use super::route::Routes;
 use super::state::{Coordinator, Inner};
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::kv::{ETag, Error, ErrorCode, Outcome, expired, views};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::platform::transport::messages::lists::{List, ListSavings, WirePartitionEpochs};
 use crate::protocol::causality::{MergeRules, Object};
 use crate::protocol::quorum::list::{Cover, Gap, Keys, ListCore, ListPage, ListStep, PageBounds};
@@ -483,7 +483,7 @@ impl Coordinator {
         let mut gaps: Vec<PlannedGap> =
             alike.into_iter().map(|(silent, partitions)| PlannedGap { partitions, silent }).collect();
         gaps.sort_by_key(|gap| gap.partitions.first().copied());
-        if self.inner.env.buggify.breaks(bugs::LIST_HIDES_GAPS) {
+        if self.inner.env.buggify.injects(Bug::ListHidesGaps) {
             gaps.clear();
         }
 

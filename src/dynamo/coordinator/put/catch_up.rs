@@ -13,7 +13,7 @@ use crate::dynamo::coordinator::write_memory::WriteMemory;
 use crate::dynamo::peers::Rank;
 use crate::dynamo::replica::{ExpiredValues, LocalRead, OverwriteCheck};
 use crate::kv::{Error, ErrorCode, RepairMode};
-use crate::platform::env::{Bug, bugs};
+use crate::platform::env::Bug;
 use crate::protocol::causality::mergeable::LONG_AGO;
 use crate::protocol::causality::{ExpiryChange, Supersedes, VersionVector, decode_head, encode_object};
 use crate::protocol::quorum::Level;
@@ -177,7 +177,7 @@ impl Coordinator {
         let r = if is_healthy { Level::All } else { Level::EachQuorum };
 
         let began = self.inner.env.clock.wall();
-        let skips_read = self.inner.env.buggify.breaks(bugs::UPDATE_TRUSTS_LOCAL_EXPIRY);
+        let skips_read = self.inner.env.buggify.injects(Bug::UpdateTrustsLocalExpiry);
         if skips_read || self.can_read_at(located, r) && self.fetch_other_copies(located, r, write).await.is_ok() {
             ExpiredValues::CheckedAt(began)
         } else {

@@ -10,7 +10,7 @@ use crate::dynamo::coordinator::replies::may_succeed_elsewhere;
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::peers::{Rank, Silence};
 use crate::kv::{Error, ErrorCode};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::protocol::causality::ExpiryChange;
 
 /// Returns whether a write depends on that order. A counter, set or map merges concurrent expiries instead, and a weak
@@ -25,7 +25,7 @@ pub(super) async fn forward(
     located: &ObjectRoute,
     write: &QuorumWrite,
 ) -> Option<Result<CoordinatedWrite, Error>> {
-    if coordinator.inner.env.buggify.breaks(bugs::TOUCH_SKIPS_FIRST_OWNER) {
+    if coordinator.inner.env.buggify.injects(Bug::TouchSkipsFirstOwner) {
         return None;
     }
 

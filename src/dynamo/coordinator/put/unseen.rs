@@ -26,7 +26,7 @@ use crate::dynamo::coordinator::replies::is_layout_mismatch;
 use crate::dynamo::coordinator::state::Coordinator;
 use crate::dynamo::replica::{UnconfirmedVersions, VersionedWrite};
 use crate::kv::{Error, ErrorCode, Outcome};
-use crate::platform::env::{Bug, bugs};
+use crate::platform::env::Bug;
 use crate::platform::transport::RpcError;
 use crate::platform::transport::messages::Read;
 use crate::protocol::causality::mergeable::Command;
@@ -95,7 +95,7 @@ impl Unseen {
             return None;
         }
         let buggify = &task.coordinator.inner.env.buggify;
-        if buggify.injects(Bug::KeepUnseenVersions) || buggify.breaks(bugs::WRITE_THROUGH_SKIPS_READ) {
+        if buggify.injects(Bug::KeepUnseenVersions) || buggify.injects(Bug::WriteThroughSkipsRead) {
             return None;
         }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::ChangeLog;
 use super::record::StoredLog;
 use crate::dynamo::replica::{Replica, ReplicaError};
-use crate::platform::env::{Bug, Buggify, bugs};
+use crate::platform::env::{Bug, Buggify};
 use crate::platform::storage::StorageError;
 use crate::platform::transport::messages::changes::{LogGrowth, LogPage, LogPosition, LogStart, LogStatus, ReadLog};
 use crate::protocol::ring::FeedId;
@@ -143,14 +143,14 @@ fn read_log(
     let mut page = at_head;
     let mut after = request.after;
     if (1..trimmed.offset).contains(&after.offset) {
-        if !buggify.breaks(bugs::FEED_SKIPS_TRIMMED_ENTRIES) {
+        if !buggify.injects(Bug::FeedSkipsTrimmedEntries) {
             return Ok(expired);
         }
         after = trimmed;
     }
 
     let exists = after.offset == 0 || after == trimmed || has_position(stored, after, page.head)?;
-    if !exists && !buggify.breaks(bugs::FEED_TRUSTS_REWOUND_LOG) {
+    if !exists && !buggify.injects(Bug::FeedTrustsRewoundLog) {
         // Whatever replaced the lost records was written after them.
         page.rewound = true;
         after = LogPosition { offset: 0, time: after.time.saturating_sub(2 * drift.as_millis() as u64) };

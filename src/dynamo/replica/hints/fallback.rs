@@ -19,7 +19,7 @@ use crate::dynamo::replica::place::Place;
 use crate::dynamo::replica::requests::client_write::{LocalWrite, VersionedWrite};
 use crate::dynamo::replica::shard::{Op, Shard};
 use crate::dynamo::replica::{MergeCause, Replica, ReplicaError};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::protocol::causality::{MergeRules, Object, decode_object, digest_of_record, encode_object};
 use crate::protocol::gc::Epoch;
 use crate::protocol::types::{PartitionId, Stamp, StoreId, Wall};
@@ -126,7 +126,7 @@ impl Shard {
         if more > 0 && self.hints.total().1 + grows + more > self.hints.max_bytes() {
             self.metrics.hints.refused.inc();
             // Keep the existing hint and reject the new data.
-            return if self.env.buggify.breaks(bugs::ACK_DROPPED_HINT) { Ok(()) } else { Err(ReplicaError::HintsFull) };
+            return if self.env.buggify.injects(Bug::AckDroppedHint) { Ok(()) } else { Err(ReplicaError::HintsFull) };
         }
 
         slot.after = Some(match slot.after.take() {

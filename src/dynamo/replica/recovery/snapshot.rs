@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::dynamo::replica::{Recovery, ReplicaError};
-use crate::platform::env::{Blocking, BoxFuture, bugs};
+use crate::platform::env::{Blocking, BoxFuture, Bug};
 use crate::platform::storage::{Copies, CopySize, StorageError};
 use crate::protocol::ring::Layout;
 use crate::protocol::snapshot::{SnapshotParticipant, SnapshotRoundId};
@@ -86,7 +86,7 @@ impl<'a> Recovery<'a> {
 
     /// Returns whether this node is taking part in a snapshot and must postpone data removal.
     pub fn snapshot_in_progress(self) -> bool {
-        self.snapshotting.is_open() && !self.replica.inner.buggify.breaks(bugs::DELETE_DURING_SNAPSHOT)
+        self.snapshotting.is_open() && !self.replica.inner.buggify.injects(Bug::DeleteDuringSnapshot)
     }
 
     /// Runs `change` on this node's snapshot participant state.

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use crate::dynamo::replica::shard::{Loaded, Op, Shard};
 use crate::dynamo::replica::{LocalWrite, MergeRequest, Replica, ReplicaError, VersionedWrite};
-use crate::platform::env::{Bug, bugs};
+use crate::platform::env::Bug;
 use crate::protocol::causality::{Dot, Object, Sibling};
 use crate::protocol::gc::{Epoch, StaleEpochError};
 use crate::protocol::types::Stamp;
@@ -67,7 +67,7 @@ impl Replica {
 
         // An unsynced replica may have forgotten promises. It can become unsynced during the merge, too.
         let check_synced = || {
-            let may_vote = self.can_serve_partition(partition) || self.inner.buggify.breaks(bugs::UNSYNCED_OWNER_VOTES);
+            let may_vote = self.can_serve_partition(partition) || self.inner.buggify.injects(Bug::UnsyncedOwnerVotes);
             if may_vote { Ok(()) } else { Err(ReplicaError::Syncing) }
         };
         check_synced()?;
@@ -151,7 +151,7 @@ impl Shard {
         let object = &self.load(loaded, &request.place)?.object;
         let highest = object.highest();
         let is_granted =
-            highest.is_some_and(|sibling| sibling.dot == dot) || self.env.buggify.breaks(bugs::VOTE_IGNORES_RANK);
+            highest.is_some_and(|sibling| sibling.dot == dot) || self.env.buggify.injects(Bug::VoteIgnoresRank);
         Ok(if is_granted {
             Vote::Granted(highest.is_some_and(Sibling::is_promise).then(|| object.clone()))
         } else {

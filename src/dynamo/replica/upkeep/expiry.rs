@@ -26,7 +26,7 @@ use crate::dynamo::replica::place::leaf_key;
 use crate::dynamo::replica::secondary::ENTRIES_PER_JOB;
 use crate::dynamo::replica::shard::Shard;
 use crate::dynamo::replica::{Replica, ReplicaError, Upkeep, short_grace};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::platform::storage::{Durability, Entry, Keyspace, Storage};
 use crate::protocol::causality::{Horizon, decode_object};
 use crate::protocol::merkle::{first_retained_hour, hour_of};
@@ -218,7 +218,7 @@ impl Shard {
     /// the watermark, and a missing local dot below it does not indicate a rollback (I-MINT).
     fn delete_expired(&self, partition: PartitionId, expired: &[Deletion], floor: Stamp) -> Result<u64, ReplicaError> {
         let mut changes = self.changes();
-        let floor = if self.env.buggify.breaks(bugs::DROP_KEEPS_WATERMARK) { Stamp::default() } else { floor };
+        let floor = if self.env.buggify.injects(Bug::DropKeepsWatermark) { Stamp::default() } else { floor };
         if let Some((key, value)) = self.identity.gc_watermark_entry(partition, floor) {
             changes.batch.put(Keyspace::Meta, key, value);
         }

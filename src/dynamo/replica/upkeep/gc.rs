@@ -39,7 +39,7 @@ use crate::dynamo::replica::identity::partition_key;
 use crate::dynamo::replica::place::{Place, name_of, range_of};
 use crate::dynamo::replica::shard::{Loaded, Shard};
 use crate::dynamo::replica::{MergeCause, Replica, ReplicaError};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError, meta_keys};
 use crate::protocol::causality::{
     Dot, Horizon, Object, RecordHead, VersionVector, decode_head, decode_object, digest_of_record, encode_object,
@@ -324,7 +324,7 @@ impl Gc<'_> {
     /// Adopts a layout that has been flushed. `gained` lists its partitions that still await transfer.
     pub(crate) fn follow_layout(self, version: u64, gained: BTreeSet<PartitionId>) {
         let states = self.states;
-        let gains = !gained.is_empty() && !self.replica.inner.buggify.breaks(bugs::NEW_OWNER_SKIPS_GC_STATE);
+        let gains = !gained.is_empty() && !self.replica.inner.buggify.injects(Bug::NewOwnerSkipsGcState);
         // Update the rejection rules before publishing the layout version that they compare against.
         states.closed.fetch_max(version, Ordering::AcqRel);
         *states.gained.write() = gained;
@@ -405,7 +405,7 @@ impl Gc<'_> {
     pub async fn seal(self, partition: PartitionId, id: GcRoundId) -> Result<Result<(), NoSuchRound>, ReplicaError> {
         let sealed = self.update_gc_state(partition, move |shard, gc_state| {
             if gc_state.status().rounds.get(&id) == Some(&GcStage::Marked)
-                && !shard.env.buggify.breaks(bugs::SEAL_WITHOUT_VERIFYING)
+                && !shard.env.buggify.injects(Bug::SealWithoutVerifying)
             {
                 if !shard.health.is_synced(partition) {
                     return Err(ReplicaError::Syncing);
@@ -454,7 +454,7 @@ impl Gc<'_> {
         transfer: GcStateTransfer,
     ) -> Result<(), ReplicaError> {
         if self.missed_sealed_epoch(partition, transfer.sealed())
-            && !self.replica.inner.buggify.breaks(bugs::STALE_REPLICA_ADOPTS_GC_STATE)
+            && !self.replica.inner.buggify.injects(Bug::StaleReplicaAdoptsGcState)
         {
             self.flag_rollback(partition).await?;
             return Err(ReplicaError::Syncing);
@@ -493,7 +493,7 @@ impl Gc<'_> {
 
     /// Marks a partition as rolled back even if it already is, which invalidates any resync progress.
     async fn restart_resync(self, partition: PartitionId) -> Result<(), ReplicaError> {
-        if self.replica.inner.buggify.breaks(bugs::RESET_KEEPS_RECOVERY_PROGRESS) {
+        if self.replica.inner.buggify.injects(Bug::ResetKeepsRecoveryProgress) {
             return self.flag_rollback(partition).await;
         }
         self.replica.run(partition, move |shard| shard.mark_rolled_back(partition)).await?
@@ -516,7 +516,7 @@ impl Gc<'_> {
 
         // Data merged from now on is kept, so reject stale data first. The marked epoch is unchanged, so a crash does
         // not hide the rollback.
-        if !self.replica.inner.buggify.breaks(bugs::RESET_ACCEPTS_SEALED_EPOCHS) {
+        if !self.replica.inner.buggify.injects(Bug::ResetAcceptsSealedEpochs) {
             let sealed = sealed.max(transfer.sealed());
             self.update_gc_state(partition, move |_, gc_state| gc_state.refuse_before(sealed)).await?;
         }
@@ -609,7 +609,7 @@ impl Shard {
         mut batch: Batch,
         durability: Durability,
     ) -> Result<(), ReplicaError> {
-        let unflushed = self.env.buggify.breaks(bugs::GC_STEP_SKIPS_FLUSH);
+        let unflushed = self.env.buggify.injects(Bug::GcStepSkipsFlush);
         batch.put(Keyspace::Meta, partition_key(meta_keys::GC_STATES, partition), gc_state.encode());
         let durability = if unflushed { Durability::Os } else { durability };
         self.commit_now(batch, durability)?;
@@ -636,7 +636,7 @@ impl Shard {
                     let unused: Vec<Dot> = object.unused_entries().collect();
                     listed.dots.iter().all(|entry| unused.contains(entry))
                 };
-                decode_object(record).is_ok_and(unused) || self.env.buggify.breaks(bugs::PRUNE_UNCOVERED_ENTRY)
+                decode_object(record).is_ok_and(unused) || self.env.buggify.injects(Bug::PruneUncoveredEntry)
             }
             Ok(Some(record)) => {
                 self.gc_entry(listed.stored.clone(), &record).is_some_and(|(stored, _)| stored == *listed)
@@ -705,7 +705,7 @@ impl Shard {
             self.charge_space(entry.put(left, &place, class));
         }
 
-        let floor = if self.env.buggify.breaks(bugs::DROP_KEEPS_WATERMARK) { Stamp::default() } else { floor };
+        let floor = if self.env.buggify.injects(Bug::DropKeepsWatermark) { Stamp::default() } else { floor };
         self.forget_requests(floor);
         let touched = loaded.values().filter(|entry| entry.is_dirty()).count() as u64;
         let mut batch = self.batch_of(loaded, Batch::new());
@@ -749,9 +749,6 @@ impl Shard {
 
     /// Rejects a hint whose object was read under too old a GC epoch.
     pub(in crate::dynamo::replica) fn check_hint_epoch(&self, place: &Place, read: Epoch) -> Result<(), ReplicaError> {
-        if self.env.buggify.breaks(bugs::ACCEPT_HINT_AFTER_DRAIN) {
-            return Ok(());
-        }
         let drained = self.gc_states.bucket_rounds.of(&place.stored).drained;
         if read < drained {
             return self.count_rejection(Err(StaleEpochError { read, sealed: drained }));
@@ -767,7 +764,7 @@ impl Shard {
         partition: PartitionId,
         kept: Option<Epoch>,
     ) -> Result<(), ReplicaError> {
-        if self.env.buggify.breaks(bugs::ROLLED_BACK_NODE_ACTS_AS_FALLBACK) {
+        if self.env.buggify.injects(Bug::RolledBackNodeActsAsFallback) {
             return Ok(());
         }
         if self.health.is_rolled_back(partition) {
@@ -792,7 +789,7 @@ impl Shard {
         cause: MergeCause,
         incoming: Object,
     ) -> Result<(Object, bool), ReplicaError> {
-        if !self.env.buggify.breaks(bugs::ACCEPT_SEALED_EPOCH) {
+        if !self.env.buggify.injects(Bug::AcceptSealedEpoch) {
             self.count_rejection(self.gc_states.check_read_epoch(place, read, cause))?;
         }
         Ok(self.gc_states.strip_collected(place, incoming, GcState::strip_incoming))

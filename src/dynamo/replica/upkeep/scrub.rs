@@ -34,7 +34,7 @@ use crate::dynamo::replica::index::{index_digest, index_entry};
 use crate::dynamo::replica::place::{Place, leaf_key, leaf_of_key, name_of};
 use crate::dynamo::replica::shard::Shard;
 use crate::dynamo::replica::{ReplicaError, Upkeep};
-use crate::platform::env::bugs;
+use crate::platform::env::Bug;
 use crate::platform::storage::{Batch, Durability, Keyspace, Storage, StorageError};
 use crate::protocol::causality::{decode_object, digest_of_record};
 use crate::protocol::merkle::{hour_of, leaf_element};
@@ -221,7 +221,7 @@ impl Shard {
             listed.entries.entry(stored.clone()).or_insert(Entry::Missing);
         }
 
-        if done.gap && !self.env.buggify.breaks(bugs::SCRUB_IGNORES_DAMAGE) {
+        if done.gap && !self.env.buggify.injects(Bug::ScrubIgnoresDamage) {
             error!(%partition, "scrub found a range whose keys are unreadable; resyncing the partition from the other replicas");
             self.health
                 .mark_unsynced(&*self.storage, &[partition], Batch::new())
@@ -273,7 +273,7 @@ impl Shard {
                         Entry::Unreadable | Entry::Missing => drop(done.unknown.insert(place.leaf)),
                     }
                     if let Some(reason) = reason
-                        && !self.env.buggify.breaks(bugs::SCRUB_IGNORES_DAMAGE)
+                        && !self.env.buggify.injects(Bug::ScrubIgnoresDamage)
                     {
                         isolated |= self.add_to_quarantine(&place, &reason);
                         done.damaged.push(place.stored.clone());

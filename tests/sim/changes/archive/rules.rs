@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use quorate::Level;
 use quorate::cli::unstable::{Archived, MemoryArchive, MemoryFollower};
 use quorate::options::WriteOptions;
+use quorate::platform::env::Bug;
 use quorate::platform::transport::messages::RequestBody;
 use quorate::protocol::types::Wall;
 use quorate::sim::cluster::Setup;
@@ -21,8 +22,6 @@ use crate::changes::rules::{is_replication, setup, start};
 use crate::changes::{bucket, id};
 use crate::harness::{SECOND, sim};
 use crate::world::{World, is_message, needs};
-
-type Bug = Option<&'static str>;
 
 struct Scene {
     world: World,
@@ -73,19 +72,19 @@ async fn second_copy_is_lost(scene: &Scene, follower: &mut MemoryFollower) -> bo
     scene.is_truthful("b", stored).await
 }
 
-async fn write_reaches_its_majority_after_its_entry_was_read(time: SimTime, bug: Bug) -> bool {
+async fn write_reaches_its_majority_after_its_entry_was_read(time: SimTime, bug: Option<Bug>) -> bool {
     let (scene, mut follower) = Scene::new(time, setup(3, bug)).await;
     scene.follow(&mut follower, 2, 3).await;
     second_copy_is_lost(&scene, &mut follower).await
 }
 
-async fn write_reaches_its_majority_after_the_scan(time: SimTime, bug: Bug) -> bool {
+async fn write_reaches_its_majority_after_the_scan(time: SimTime, bug: Option<Bug>) -> bool {
     let (scene, mut follower) = Scene::new(time, setup(3, bug)).await;
     second_copy_is_lost(&scene, &mut follower).await
 }
 
 /// Nodes 0 and 1 store `b`. Node 0 is rolled back and cannot recover, and node 1's log cannot be read.
-async fn rolled_back_owner_lacks_a_write(time: SimTime, bug: Bug) -> bool {
+async fn rolled_back_owner_lacks_a_write(time: SimTime, bug: Option<Bug>) -> bool {
     let (scene, mut follower) = Scene::new(time, setup(3, bug)).await;
     let world = &scene.world;
     world.keep_copy(0).await;
@@ -104,7 +103,7 @@ async fn rolled_back_owner_lacks_a_write(time: SimTime, bug: Bug) -> bool {
     scene.is_truthful("b", stored).await
 }
 
-async fn storage_threads_commit_out_of_order(time: SimTime, bug: Bug) -> bool {
+async fn storage_threads_commit_out_of_order(time: SimTime, bug: Option<Bug>) -> bool {
     let (scene, mut follower) = Scene::new(time, Setup { lag: 0.5, ..setup(1, bug) }).await;
     scene.follow(&mut follower, 0, 3).await;
     let acknowledged = RefCell::new(Vec::new());
@@ -129,7 +128,7 @@ async fn storage_threads_commit_out_of_order(time: SimTime, bug: Bug) -> bool {
 }
 
 /// The logs of nodes 0 and 1 have more than one page of changes. That of node 2 has none.
-async fn backlog_spans_pages(time: SimTime, bug: Bug) -> bool {
+async fn backlog_spans_pages(time: SimTime, bug: Option<Bug>) -> bool {
     let (scene, mut follower) = Scene::new(time, setup(3, bug)).await;
     scene.follow(&mut follower, 0, 3).await;
     scene.world.lose_writes_to(2);
@@ -145,11 +144,11 @@ async fn backlog_spans_pages(time: SimTime, bug: Bug) -> bool {
 }
 
 needs! {
-    write_reaches_its_majority_after_its_entry_was_read: PAGE_IGNORES_LOG_OWNERS;
-    write_reaches_its_majority_after_the_scan: PAGE_SKIPS_WRITES_IN_FLIGHT;
-    rolled_back_owner_lacks_a_write: PAGE_COUNTS_UNSYNCED_LOG;
-    storage_threads_commit_out_of_order: PAGE_IGNORES_HIDDEN_RECORDS;
-    backlog_spans_pages: PAGE_IS_ALWAYS_COMPLETE, PAGE_NEEDS_ONE_LOG;
+    write_reaches_its_majority_after_its_entry_was_read: Bug::PageIgnoresLogOwners;
+    write_reaches_its_majority_after_the_scan: Bug::PageSkipsWritesInFlight;
+    rolled_back_owner_lacks_a_write: Bug::PageCountsUnsyncedLog;
+    storage_threads_commit_out_of_order: Bug::PageIgnoresHiddenRecords;
+    backlog_spans_pages: Bug::PageIsAlwaysComplete, Bug::PageNeedsOneLog;
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::Level;
 use quorate::cli::unstable::{Archived, MemoryArchive};
-use quorate::platform::env::Entropy;
+use quorate::platform::env::{Bug, Entropy};
 use quorate::sim::time::{SimClock, SimTime};
 use quorate::transactions::TransactionRequest;
 use serde_json::json;
@@ -16,8 +16,6 @@ use crate::changes::rules::setup;
 use crate::changes::{BUCKET, bucket, id};
 use crate::harness::{SECOND, sim};
 use crate::world::{World, is_message, needs};
-
-type Bug = Option<&'static str>;
 
 fn add(request: TransactionRequest, account: u64, amount: i64) -> TransactionRequest {
     request.increment(id(&format!("account{account}")).key, amount)
@@ -51,7 +49,7 @@ async fn check_points(archive: &MemoryArchive) -> Result<usize, String> {
     Ok(count)
 }
 
-async fn bank(time: SimTime, bug: Bug) -> World {
+async fn bank(time: SimTime, bug: Option<Bug>) -> World {
     let world = World::of(time, setup(3, bug)).await;
     world.configure(BUCKET, json!({"mode": "linearizable", "changes": true})).await;
     world.cluster.kv(0).unwrap().transact(transfer(&Entropy::seeded(0), 0..2)).await.unwrap();
@@ -90,14 +88,14 @@ async fn follow_constant_transfers(world: &World, machines: Range<usize>) -> Res
 }
 
 /// One member does not learn of the pauses, so only the comparison of the slots protects the points.
-async fn transactions_commit_during_a_page(time: SimTime, bug: Bug) -> bool {
+async fn transactions_commit_during_a_page(time: SimTime, bug: Option<Bug>) -> bool {
     let world = bank(time, bug).await;
     world.lose(|_, to, request| to == 2 && is_message(request, "transactions.pause"));
     follow_constant_transfers(&world, 0..3).await.is_ok()
 }
 
 /// The node of a large transaction is killed when it has released only some of its keys.
-async fn committed_transaction_keeps_some_locks(time: SimTime, bug: Bug) -> bool {
+async fn committed_transaction_keeps_some_locks(time: SimTime, bug: Option<Bug>) -> bool {
     let world = bank(time, bug).await;
     let archive = MemoryArchive::new(bucket());
     follow(&world, &archive, INTERVAL).await;
@@ -120,8 +118,8 @@ async fn committed_transaction_keeps_some_locks(time: SimTime, bug: Bug) -> bool
 }
 
 needs! {
-    transactions_commit_during_a_page: PAGE_IGNORES_COMMITS;
-    committed_transaction_keeps_some_locks: PAGE_PASSES_LOCKS;
+    transactions_commit_during_a_page: Bug::PageIgnoresCommits;
+    committed_transaction_keeps_some_locks: Bug::PagePassesLocks;
 }
 
 #[test]

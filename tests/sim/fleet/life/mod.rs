@@ -8,7 +8,7 @@ mod controller;
 
 use std::time::Duration;
 
-use quorate::platform::env::unstable::STOP_WITHOUT_LEAVING;
+use quorate::platform::env::Bug;
 use quorate::sim::net::CrashKind;
 
 use self::application::Application;
@@ -138,7 +138,7 @@ fn each_step_keeps_the_guarantees() {
 
 #[test]
 fn deploy_fails_the_checks_without_the_hand_over() {
-    let setup = Setup { bug: Some(STOP_WITHOUT_LEAVING), ..setup(1) };
+    let setup = Setup { bug: Some(Bug::StopWithoutLeaving), ..setup(1) };
     assert_fails(setup, "step 0, Deploy", async |fleet| live(fleet, [Step::Deploy].into_iter()).await.map(drop));
 }
 

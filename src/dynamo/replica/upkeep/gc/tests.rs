@@ -5,7 +5,7 @@ use super::super::audit;
 use super::*;
 use crate::dynamo::replica::tests::{TestReplica, disk, place, start_replica, start_with_bug};
 use crate::dynamo::replica::{MergeCause, MergeRequest, VersionedWrite};
-use crate::platform::env::{Entropy, bugs};
+use crate::platform::env::{Bug, Entropy};
 use crate::platform::storage::meta_keys;
 use crate::protocol::causality::{MergeRules, Payload, Supersedes, Write};
 use crate::protocol::gc::GcStage;
@@ -312,7 +312,7 @@ async fn miss_gc_round(behind: &TestReplica) -> (GcStateTransfer, Epoch) {
 
 #[tokio::test]
 async fn reset_rejects_stale_epochs_before_deleting_data() {
-    for broken in ["nothing", bugs::RESET_ACCEPTS_SEALED_EPOCHS] {
+    for broken in [None, Some(Bug::ResetAcceptsSealedEpochs)] {
         let node = start_with_bug(&disk(), broken);
         let partition = place("k").partition;
         let (transfer, sealed) = miss_gc_round(&node).await;
@@ -329,7 +329,7 @@ async fn reset_rejects_stale_epochs_before_deleting_data() {
             true
         });
         assert_eq!(node.gc().reset_partition(partition, transfer, sealed, shared).await, Ok(1));
-        assert_eq!(refused.load(Ordering::Acquire), broken == "nothing");
+        assert_eq!(refused.load(Ordering::Acquire), broken.is_none());
         assert_eq!(node.gc().sealed(partition), sealed);
     }
 }
@@ -337,13 +337,13 @@ async fn reset_rejects_stale_epochs_before_deleting_data() {
 #[tokio::test]
 async fn each_rollback_safeguard_is_necessary() {
     let partition = place("k").partition;
-    let node = start_with_bug(&disk(), bugs::STALE_REPLICA_ADOPTS_GC_STATE);
+    let node = start_with_bug(&disk(), Bug::StaleReplicaAdoptsGcState);
     let (transfer, sealed) = miss_gc_round(&node).await;
     node.gc().import_gc_state(partition, transfer).await.unwrap();
     assert!(!node.gc().missed_sealed_epoch(partition, sealed), "the injected bug hides the rollback");
     assert!(node.object("k").await.is_some(), "the deleted value is readable");
 
-    let node = start_with_bug(&disk(), bugs::RESET_KEEPS_RECOVERY_PROGRESS);
+    let node = start_with_bug(&disk(), Bug::ResetKeepsRecoveryProgress);
     let (transfer, _) = miss_gc_round(&node).await;
     node.gc().flag_rollback(partition).await.unwrap();
     let resync_token = node.replica.health().resync_token(partition).unwrap();
@@ -353,7 +353,7 @@ async fn each_rollback_safeguard_is_necessary() {
         "the injected bug counts deleted data as resynced"
     );
 
-    let node = start_with_bug(&disk(), bugs::SEAL_WITHOUT_VERIFYING);
+    let node = start_with_bug(&disk(), Bug::SealWithoutVerifying);
     node.put("k", "v").await;
     node.delete("k").await;
     let round = node.mark_key("k").await;
