@@ -509,9 +509,10 @@ run_python_bench() {
   shift
   if [ "${1:-}" = --quorate ]; then quorate=$(realpath "${2:?--quorate needs a file}"); shift 2; else build_optimised_quorate; fi
 
-  if ! "$venv/bin/python" -c 'import httpx' 2>/dev/null; then
+  if ! "$venv/bin/python" -c 'import httptools, httpx, redis' 2>/dev/null; then
     python3 -m venv --clear "$venv"
-    "$venv/bin/pip" install --quiet --disable-pip-version-check "$(grep '^httpx==' clients/python/tests/requirements.txt)" >&2
+    "$venv/bin/pip" install --quiet --disable-pip-version-check --constraint clients/python/tests/requirements.txt \
+      httptools httpx redis >&2
   fi
 
   TMPDIR=${BENCH_DIR:-$CARGO_TARGET_DIR} PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=clients/python/src \

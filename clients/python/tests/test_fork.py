@@ -105,8 +105,7 @@ def echo_server(tls: ssl.SSLContext | None = None) -> Iterator[str]:
 @pytest.fixture(autouse=True)
 def keep_idle_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keeps a slow machine from replacing a connection whose port a test compares."""
-    monkeypatch.setattr("httpcore.HTTP11Connection.has_expired", lambda _: False)
-    monkeypatch.setattr("httpcore.AsyncHTTP11Connection.has_expired", lambda _: False)
+    monkeypatch.setattr("quorate._connections.IDLE_SECONDS", DEADLINE)
 
 
 @pytest.fixture
@@ -231,7 +230,7 @@ def test_a_child_continues_a_stream_on_its_own_connection(echo: Client, method: 
     assert port() == parent
 
 
-@pytest.mark.parametrize("file", ["quorate/_session.py", "httpcore/_sync/connection_pool.py"])
+@pytest.mark.parametrize("file", ["quorate/_session.py", "quorate/_connections.py"])
 def test_a_child_keeps_a_session_that_another_thread_was_using(echo: Client, file: str) -> None:
     session = echo.bucket("b", JSON).session()
     session.get("k")

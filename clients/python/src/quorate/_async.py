@@ -74,7 +74,7 @@ class AsyncClient:
         self._caches = CacheStates(Reporter(options.get("on_cache_problem")))
         near = options.get("near_cache")
         self._near = None if near is None else NearCache(self._nodes, near)
-        self._runner = AsyncRunner(self._nodes.httpx_options())
+        self._runner = AsyncRunner(self._nodes)
         if self._near:
             weakref.finalize(self, self._near.close)
 

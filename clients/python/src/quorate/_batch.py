@@ -8,13 +8,12 @@ import uuid
 from collections.abc import Iterable, Iterator
 from typing import TypeVar
 
-import httpx
-
 from . import _wire as wire
 from ._bucket import BucketCore
 from ._codecs import encode_json
 from ._context_read import ContextRead
 from ._errors import LACKS_REPLICAS, Doubt, ErrorCode, ErrorReason, Failure, RequestError, UnknownOutcomeError
+from ._http import Response
 from ._operations import Operation
 from ._plan import Plan, Sleep, backoff
 from ._proxy import mark_if_unproven
@@ -225,7 +224,7 @@ def _send(
     timeout: float,
     first_attempt_at: float | None,
 ) -> Plan[tuple[list[_Reply[T]], Doubt, int]]:
-    def decode(response: httpx.Response) -> list[_Reply[T]]:
+    def decode(response: Response) -> list[_Reply[T]]:
         replies: list[_Reply[T]] = []
         for document, sent, result in zip(documents, held, response.json()["results"], strict=True):
             if not document.get("explain"):

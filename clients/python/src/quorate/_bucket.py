@@ -6,14 +6,13 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import Any, Generic, Self, TypeVar
 
-import httpx
-
 from . import _wire as wire
 from ._cache_state import CacheState
 from ._codecs import Codec
 from ._context_read import ContextRead, implies, overlaps_itself, uses_expiry
 from ._errors import ConditionFailedError, ErrorCode, NotAppliedError, unknown_if_repeat
 from ._failover import Nodes
+from ._http import Response
 from ._moment import Moment
 from ._near_cache import SINGLE_REPLICA, NearCache
 from ._operations import Duration, Get, Increment, Key, Operation, Touch
@@ -53,7 +52,7 @@ class Settings:
     fetched_at: Moment
 
     @classmethod
-    def decode(cls, response: httpx.Response) -> Self:
+    def decode(cls, response: Response) -> Self:
         body = response.json()
         policy, drift = body["blind_writes"], body.get("max_clock_drift")
         adds_sibling = policy == "sibling" and body["mode"] == "siblings"
@@ -196,12 +195,13 @@ class BucketCore(Generic[T]):
     def _send(self, document: Document, decode: Callable[[Document], R], wait: float) -> Plan[R]:
         held = yield from self.session_floor(document)
 
-        def decode_response(response: httpx.Response) -> R:
+        def decode_response(response: Response) -> R:
             result = wire.result_document(response)
             self.record(document, held, result)
             return decode(result)
 
-        request = replace(wire.object_request(self.name, document), wait=wait)
+        request = wire.object_request(self.name, document)
+        request.wait = wait
         return (yield from self.nodes.call(request, decode_response, document.get("timeout")))
 
     def context_read(self, operation: Operation[T], write: Document) -> Plan[ContextRead | None]:

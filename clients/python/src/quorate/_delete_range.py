@@ -3,11 +3,10 @@
 from types import EllipsisType
 from typing import Any, TypedDict
 
-import httpx
-
 from . import _wire as wire
 from ._bucket import BucketCore
 from ._errors import NotAppliedError, UnknownOutcomeError
+from ._http import Response
 from ._operations import Duration, Key, Level, checked
 from ._plan import Plan
 
@@ -20,7 +19,7 @@ class DeleteRangeOptions(TypedDict, total=False):
     """The time for each page."""
 
 
-def _decode(response: httpx.Response) -> tuple[int, str | None]:
+def _decode(response: Response) -> tuple[int, str | None]:
     page = response.json()
     return page["deleted"], page["cursor"]
 

@@ -19,13 +19,12 @@ from fractions import Fraction
 from functools import partial
 from typing import Any, Literal, TypedDict, cast
 
-import httpx
-
 from . import _wire as wire
 from ._bucket import BucketCore, Settings
 from ._cache_state import not_a_cache_error
 from ._codecs import encode_json
 from ._errors import ErrorCode, NotAppliedError, RequestError, UnknownOutcomeError
+from ._http import Response
 from ._operations import Duration, Level
 from ._plan import Plan, Signal, Sleep, backoff
 from ._wire import Document
@@ -200,7 +199,7 @@ def _restore(bucket: BucketCore[Any]) -> Plan[None]:
 
 
 def _write_until_set(bucket: BucketCore[Any], settings: BucketSettings, timeout: Duration) -> Plan[bool]:
-    def decode(response: httpx.Response) -> _View:
+    def decode(response: Response) -> _View:
         bucket.settings_by_bucket[bucket.name] = Settings.decode(response)
         view = response.json()
         return view["etag"], _own_settings(view)

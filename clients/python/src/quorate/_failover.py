@@ -16,17 +16,15 @@ import os
 import re
 import ssl
 import time
-import uuid
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from typing import Any, TypedDict, TypeVar
-
-import httpx
+from typing import TypedDict, TypeVar
 
 from ._errors import LACKS_REPLICAS, Doubt, ErrorCode, Failure
+from ._http import Endpoint, Exchange, NoResponse, Response, encode_request
 from ._moment import Moment
 from ._operations import Duration, checked
-from ._plan import Plan, Reply, Send, Sleep, backoff
+from ._plan import Plan, Reply, Sleep, backoff
 from ._problems import CacheProblem
 from ._proxy import mark_if_unproven
 from ._trace import InjectTrace, trace_headers
@@ -58,63 +56,48 @@ class ClientOptions(TypedDict, total=False):
     """Gets each failure that `get_or_load` works around, instead of the logger `quorate`. It must not block."""
 
 
-def _parse_endpoint(text: str) -> str:
-    try:
-        url = httpx.URL(text.strip())
-    except httpx.InvalidURL as error:
-        raise ValueError(f"invalid endpoint {text!r}: {error}") from None
-    if url.userinfo:
-        raise ValueError("an endpoint cannot contain credentials; use the token option")
-    if url.scheme not in ("http", "https") or not url.host or url.query or url.fragment:
-        raise ValueError(f"invalid endpoint {text!r}; expected a URL such as http://127.0.0.1:7400")
-    return str(url).rstrip("/")
-
-
 class Nodes:
     """A client's endpoints and retry policy."""
 
     def __init__(self, endpoints: str | Iterable[str], options: ClientOptions) -> None:
         given = checked(options, ClientOptions)
         texts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-        self._endpoints = list(dict.fromkeys(map(_parse_endpoint, texts)))
-        if not self._endpoints:
+        self.endpoints = list({endpoint.url: endpoint for endpoint in map(Endpoint.parse, texts)}.values())
+        if not self.endpoints:
             raise ValueError("a client needs at least one endpoint")
         self._preferred = 0
         self.timeout = seconds("timeout", given.get("timeout", 5))
-        self.max_attempts = given.get("max_attempts", max(8, len(self._endpoints)))
+        self.max_attempts = given.get("max_attempts", max(8, len(self.endpoints)))
         if self.max_attempts < 1:
             raise ValueError(f"max_attempts must be at least 1, got {self.max_attempts}")
         self._inject_trace = given.get("inject_trace")
         if self._inject_trace is not None and not callable(self._inject_trace):
             raise TypeError(f"inject_trace must be a function that takes a dict, got {self._inject_trace!r}")
-        self._ca_file = given.get("ca_file")
+        # Loading the system's CAs takes milliseconds. The file is read once, because a worker may lose access to it.
+        has_tls = "ca_file" in given or any(endpoint.is_tls for endpoint in self.endpoints)
+        self.tls = ssl.create_default_context(cafile=given.get("ca_file")) if has_tls else None
         self._headers = {"accept": "application/vnd.quorate.object+json, application/json"}
         if "token" in given:
             if not re.fullmatch(r"[!-~]+", given["token"].strip()):
                 raise ValueError("the token must be printable ASCII without spaces")
             self._headers["authorization"] = f"Bearer {given['token'].strip()}"
 
-    def httpx_options(self) -> dict[str, Any]:
-        # Without a limit on connections, waiting reads cannot starve other requests.
-        limits = httpx.Limits(max_connections=None, max_keepalive_connections=64)
-        return {"verify": ssl.create_default_context(cafile=self._ca_file), "limits": limits, "trust_env": False}
-
-    def call(self, request: Request, decode: Callable[[httpx.Response], R], timeout: Duration | None) -> Plan[R]:
+    def call(self, request: Request, decode: Callable[[Response], R], timeout: Duration | None) -> Plan[R]:
         """Sends a request until it succeeds, fails permanently or runs out of time or attempts."""
         return (yield from self.call_with_doubt(request, decode, timeout))[0]
 
     def call_with_doubt(
-        self, request: Request, decode: Callable[[httpx.Response], R], timeout: Duration | None
+        self, request: Request, decode: Callable[[Response], R], timeout: Duration | None
     ) -> Plan[tuple[R, Doubt, int]]:
         """Like `call`, but also returns the doubt that earlier attempts have left, and which node replied."""
         if request.writes and request.idempotency_key is None:
-            request = replace(request, idempotency_key=uuid.uuid4().hex)
+            request = replace(request, idempotency_key=os.urandom(16).hex())
         if trace := trace_headers(self._inject_trace):
             request = replace(request, headers=request.headers | trace)
         deadline = time.monotonic() + (self.timeout if timeout is None else seconds("timeout", timeout))
         first_attempt_at = request.first_attempt_at or time.time()
         began = time.monotonic() - max(time.time() - first_attempt_at, 0)
-        count, node = len(self._endpoints), self._preferred
+        count, node = len(self.endpoints), self._preferred
         ready_at = {(node + offset) % count: 0.0 for offset in range(count)}
         attempts, rate_limited, doubt = 0, 0, Doubt.NONE
         reported: Failure | None = None
@@ -126,13 +109,13 @@ class Nodes:
             if request.is_optional:
                 limit = min(limit, max((deadline - began) / 5, _MIN_OPTIONAL_WAIT))
             is_retry = doubt is Doubt.ATTEMPT or request.first_attempt_at
-            retry_age = Moment(began, first_attempt_at).elapsed() if is_retry else None
-            reply = yield Send(self._build(node, request, limit, retry_age))
-            if isinstance(reply, httpx.Response) and (reply.is_success or (request.wait and reply.status_code == 304)):
+            first_attempt = Moment(began, first_attempt_at) if is_retry else None
+            reply = yield self._exchange(self.endpoints[node], request, started, limit, first_attempt)
+            if isinstance(reply, Response) and (200 <= reply.status < 300 or (request.wait and reply.status == 304)):
                 try:
                     return decode(reply), doubt, node
                 except (ValueError, LookupError, TypeError, AttributeError) as error:
-                    detail = f"{self._endpoints[node]} sent a malformed response ({error!r}); is it a Quorate node?"
+                    detail = f"{self.endpoints[node].url} sent a malformed response ({error!r}); is it a Quorate node?"
                     failure = Failure(ErrorCode.UNEXPECTED, detail, may_apply=True)
             else:
                 failure = self._failure(node, reply)
@@ -155,7 +138,7 @@ class Nodes:
                 if failure.is_transient:
                     self.leave(node)
                 ready_at[node] = now + failure.retry_after + backoff(attempts // count)
-                if isinstance(reply, httpx.TimeoutException) and count > 1:
+                if isinstance(reply, NoResponse) and isinstance(reply.cause, TimeoutError) and count > 1:
                     ready_at[node] = (now + deadline) / 2  # The node may be frozen, so retry the others first.
                 node = min(ready_at, key=ready_at.__getitem__)
             limit_of_attempts = count if request.is_optional and failure.code in LACKS_REPLICAS else self.max_attempts
@@ -173,37 +156,37 @@ class Nodes:
     def leave(self, node: int) -> None:
         """Starts later requests at the next node, unless they already start elsewhere."""
         if self._preferred == node:
-            self._preferred = (node + 1) % len(self._endpoints)
+            self._preferred = (node + 1) % len(self.endpoints)
 
-    def _build(self, node: int, request: Request, attempt_limit: float, retry_age: float | None) -> httpx.Request:
-        limit = min(attempt_limit, _MAX_NODE_TIMEOUT)
-        wait_and_grace = request.wait + min(_GRACE, limit / 4)
-        query = dict(request.query)
-        headers = self._headers | request.headers
-        if request.takes_timeout:
-            query["timeout"] = format_duration(limit)
-        if request.wait:
-            query["wait"] = format_duration(request.wait)
-        if request.explain:
-            query["explain"] = 1
-        if request.idempotency_key is not None:
-            headers["idempotency-key"] = request.idempotency_key
-        if retry_age is not None:
-            headers["quorate-retry-age"] = str(math.ceil(retry_age * 1000))
-        timeout = httpx.Timeout(limit, read=limit + wait_and_grace)
-        # A node does not read `+` as a space.
-        search = str(httpx.QueryParams(query)).replace("+", "%20")
-        return httpx.Request(
-            request.method,
-            self._endpoints[node] + request.path + (search and f"?{search}"),
-            headers=[(name.encode(), value.encode()) for name, value in headers.items()],
-            content=request.body,
-            # A large value on a slow link can take longer than a node may.
-            extensions={"timeout": timeout.as_dict(), "time_limit": attempt_limit + wait_and_grace},
-        )
+    def _exchange(
+        self, endpoint: Endpoint, request: Request, started: float, limit: float, first_attempt: Moment | None
+    ) -> Exchange:
+        node_limit = min(limit, _MAX_NODE_TIMEOUT)
+        wait_and_grace = request.wait + min(_GRACE, node_limit / 4)
+
+        def encode() -> bytes:
+            query = dict(request.query)
+            if request.takes_timeout:
+                query["timeout"] = format_duration(min(started + limit - time.monotonic(), _MAX_NODE_TIMEOUT))
+            if request.wait:
+                query["wait"] = format_duration(request.wait)
+            if request.explain:
+                query["explain"] = 1
+
+            headers = self._headers | request.headers
+            if request.idempotency_key is not None:
+                headers["idempotency-key"] = request.idempotency_key
+            if first_attempt is not None:
+                headers["quorate-retry-age"] = str(math.ceil(first_attempt.elapsed() * 1000))
+            return encode_request(endpoint, request.method, request.path, query, headers, request.body)
+
+        # A large value on a slow link can take longer than a node may.
+        deadline = started + limit + wait_and_grace
+        return Exchange(endpoint, encode, started + node_limit, deadline, node_limit + wait_and_grace, request.wait > 0)
 
     def _failure(self, node: int, reply: Reply) -> Failure:
-        if isinstance(reply, httpx.Response):
-            return mark_if_unproven(decode_failure(reply), reply.status_code, reply)
-        was_sent = not isinstance(reply, httpx.ConnectError | httpx.ConnectTimeout)
-        return Failure(ErrorCode.UNREACHABLE, f"no response from {self._endpoints[node]}: {reply!r}", was_sent)
+        if isinstance(reply, Response):
+            return mark_if_unproven(decode_failure(reply), reply.status, reply)
+        assert reply is not None
+        detail = f"no response from {self.endpoints[node].url}: {reply.cause!r}"
+        return Failure(ErrorCode.UNREACHABLE, detail, reply.was_sent)

@@ -6,12 +6,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Literal
 
-import httpx
-
 from . import _wire as wire
 from ._bucket import BucketCore
 from ._codecs import encode_json
 from ._errors import ErrorCode, IndexNotReadyError, RequestError, UnknownOutcomeError
+from ._http import Response
 from ._operations import Duration
 from ._plan import Plan, Sleep, backoff
 from ._wire import Document
@@ -115,7 +114,7 @@ def ensure_index(
 
 
 def indexes(bucket: BucketCore[Any], timeout: Duration | None) -> Plan[list[IndexStatus]]:
-    def decode(response: httpx.Response) -> list[IndexStatus]:
+    def decode(response: Response) -> list[IndexStatus]:
         return [_decode_status(index) for index in response.json()["indexes"]]
 
     request = wire.Request("GET", f"/v1/buckets/{bucket.name}/indexes")

@@ -1,7 +1,7 @@
 """Plans, which let the blocking and the asyncio client share all their logic.
 
 A plan is a generator that performs no I/O. It yields steps, and its client's runner carries them out. The runner
-resumes it with the response to a `Send`, or with the error if there was none.
+resumes it with the response to an `Exchange`, or with the reason why there was none.
 """
 
 import random
@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-import httpx
+from ._http import Exchange, NoResponse, Response
 
 R = TypeVar("R")
 
@@ -40,11 +40,6 @@ class Signal:
 
 
 @dataclass(frozen=True)
-class Send:
-    request: httpx.Request
-
-
-@dataclass(frozen=True)
 class Sleep:
     seconds: float
     until: Signal | None = None
@@ -69,8 +64,8 @@ class Call:
     error: BaseException | None = None
 
 
-Reply = httpx.Response | httpx.RequestError | None
-Plan = Generator[Send | Sleep | Spawn | Call, Reply, R]
+Reply = Response | NoResponse | None
+Plan = Generator[Exchange | Sleep | Spawn | Call, Reply, R]
 
 
 def backoff(failures: int, cap: float = 1) -> float:

@@ -7,20 +7,16 @@ shows that the request was sent once.
 
 from dataclasses import replace
 
-import httpx
-
 from ._errors import ErrorCode, Failure
+from ._http import Response
 
 
-def _is_sent_once(response: httpx.Response) -> bool:
-    url = response.request.url
-    host = f"[{url.host}]" if ":" in url.host else url.host
-    dialled = f"{host}:{url.port or (443 if url.scheme == 'https' else 80)}"
+def _is_sent_once(response: Response) -> bool:
     own = response.headers.get("quorate-address", "").lower().replace(" ", "").split(",")
-    return dialled in own or response.headers.get("quorate-proxy") == "no-repeats"
+    return response.endpoint.address in own or response.headers.get("quorate-proxy") == "no-repeats"
 
 
-def mark_if_unproven(failure: Failure, status: int, response: httpx.Response) -> Failure:
+def mark_if_unproven(failure: Failure, status: int, response: Response) -> Failure:
     """Marks a failure that may be the answer to a proxy's repeat. In a batch, `status` is that of the operation."""
     lacks_service = status >= 500 or status in (408, 429) or failure.code is ErrorCode.IDEMPOTENCY_IN_FLIGHT
     return replace(failure, is_unproven=True) if lacks_service and not _is_sent_once(response) else failure

@@ -6,12 +6,12 @@ import threading
 import time
 from contextlib import closing, suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import TypeVar
 
-import httpx
-
-from ._deadline import async_client, blocking_client, send_in_time
-from ._plan import Call, Plan, Reply, Send, Sleep, Spawn
+from ._connections import AsyncPool, BlockingPool
+from ._failover import Nodes
+from ._http import Exchange
+from ._plan import Call, Plan, Reply, Sleep, Spawn
 from ._process import PerProcess
 from ._trace import background_context
 
@@ -21,16 +21,15 @@ _CLOSED = "the client is closed; create a new one"
 
 
 class BlockingRunner:
-    def __init__(self, httpx_options: dict[str, Any]) -> None:
-        self._new_pool = partial(blocking_client, **httpx_options)
-        self._pool = PerProcess(self._new_pool)
+    def __init__(self, nodes: Nodes) -> None:
+        self._pool = PerProcess(partial(BlockingPool, nodes.endpoints, nodes.tls))
         self._is_closed = False
 
     def close(self) -> None:
         self._is_closed = True
         self._pool.get().close()
 
-    def run(self, plan: Plan[R], pool: httpx.Client | None = None) -> R:
+    def run(self, plan: Plan[R]) -> R:
         reply: Reply = None
         # Closing runs the plan's `finally` blocks at once after an interrupt.
         with closing(plan):
@@ -42,8 +41,8 @@ class BlockingRunner:
                     return result
                 reply = None
                 match step:
-                    case Send():
-                        reply = self._send(step, pool or self._pool.get())
+                    case Exchange():
+                        reply = self._send(step)
                     case Sleep():
                         self._sleep(step)
                     case Spawn():
@@ -51,13 +50,10 @@ class BlockingRunner:
                     case Call():
                         self._call(step)
 
-    def _send(self, step: Send, pool: httpx.Client) -> Reply:
+    def _send(self, step: Exchange) -> Reply:
         if self._is_closed:
             raise RuntimeError(_CLOSED)
-        try:
-            return pool.send(step.request)
-        except httpx.RequestError as error:
-            return error
+        return self._pool.get().send(step)
 
     def _sleep(self, step: Sleep) -> None:
         if step.until is None:
@@ -70,9 +66,7 @@ class BlockingRunner:
     def _spawn(self, step: Spawn) -> None:
         def run() -> None:
             try:
-                # The thread has its own pool, because `close` must not close a socket that it is reading.
-                with self._new_pool() as pool:
-                    self.run(step.plan, pool)
+                self.run(step.plan)
             except RuntimeError:
                 if not self._is_closed:
                     raise
@@ -93,8 +87,8 @@ class BlockingRunner:
 
 
 class AsyncRunner:
-    def __init__(self, httpx_options: dict[str, Any]) -> None:
-        self._pool = PerProcess(partial(async_client, **httpx_options))
+    def __init__(self, nodes: Nodes) -> None:
+        self._pool = PerProcess(partial(AsyncPool, nodes.endpoints, nodes.tls))
         self._tasks: PerProcess[set[asyncio.Task[None]]] = PerProcess(set)
         self._is_closed = False
 
@@ -104,7 +98,7 @@ class AsyncRunner:
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
-        await self._pool.get().aclose()
+        await self._pool.get().close()
 
     async def run(self, plan: Plan[R]) -> R:
         # A hit in the near cache has no steps, so a loop of hits would otherwise keep its subscription from running.
@@ -120,7 +114,7 @@ class AsyncRunner:
                     return result
                 reply = None
                 match step:
-                    case Send():
+                    case Exchange():
                         reply = await self._send(step)
                     case Sleep():
                         await self._sleep(step)
@@ -129,13 +123,10 @@ class AsyncRunner:
                     case Call():
                         await self._call(step)
 
-    async def _send(self, step: Send) -> Reply:
+    async def _send(self, step: Exchange) -> Reply:
         if self._is_closed:
             raise RuntimeError(_CLOSED)
-        try:
-            return await send_in_time(self._pool.get(), step.request)
-        except httpx.RequestError as error:
-            return error
+        return await self._pool.get().send(step)
 
     async def _sleep(self, step: Sleep) -> None:
         if step.until is None:

@@ -6,14 +6,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, Generic, TypedDict, TypeVar
 
-import httpx
-
 from . import _wire as wire
 from ._bucket import BucketCore
 from ._codecs import Codec
 from ._errors import RequestError
 from ._explain import Explain, decode_explain
 from ._folders import FolderOptions, encode_delimiter, keys_and_folders
+from ._http import Response
 from ._operations import Duration, Key, Level, ReadOptions, checked
 from ._plan import Plan, Sleep, backoff
 from ._results import ChangePage, Entry, Page, ReadResult
@@ -154,7 +153,7 @@ class Pages(Stream[Item], Generic[T, Item]):
         return Page(items, self._query["cursor"])
 
     def count(self) -> Plan[int]:
-        def decode(response: httpx.Response) -> tuple[int, str | None]:
+        def decode(response: Response) -> tuple[int, str | None]:
             part = response.json()
             return part["count"], part["cursor"]
 
@@ -169,7 +168,7 @@ class Pages(Stream[Item], Generic[T, Item]):
             total += count
         return total
 
-    def _call(self, decode: Callable[[httpx.Response], R]) -> Plan[R]:
+    def _call(self, decode: Callable[[Response], R]) -> Plan[R]:
         request = wire.Request("GET", f"/v1/buckets/{self._bucket.name}/keys", self._query)
         request.explain = self._options.get("explain", False)
         return self._bucket.nodes.call(request, decode, self._options.get("timeout"))
@@ -181,7 +180,7 @@ class Pages(Stream[Item], Generic[T, Item]):
         self.is_done = cursor is None or self._left == 0
 
     def _request(self) -> Plan[list[Item]]:
-        def decode(response: httpx.Response) -> tuple[list[Item], str | None]:
+        def decode(response: Response) -> tuple[list[Item], str | None]:
             page = response.json()
             items = keys_and_folders(page, reverse="reverse" in self._query)
             return self._decode(items, decode_explain(page.get("explain"))), page["cursor"]
@@ -218,7 +217,7 @@ class Feed(Stream[ChangePage[T]]):
         self._wait = 0
 
     def _request(self) -> Plan[list[ChangePage[T]]]:
-        def decode(response: httpx.Response) -> ChangePage[T]:
+        def decode(response: Response) -> ChangePage[T]:
             page = response.json()
             changes = decode_entries(page["changes"], self._bucket.codec)
             return ChangePage(changes, page["cursor"], page["more"], explain=decode_explain(page.get("explain")))

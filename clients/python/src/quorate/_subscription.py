@@ -3,11 +3,10 @@
 import time
 from collections.abc import Callable
 
-import httpx
-
 from . import _wire as wire
 from ._errors import RequestError
 from ._failover import Nodes
+from ._http import Response
 from ._near_table import Epoch, Table
 from ._plan import Plan, Signal, Sleep, backoff
 
@@ -21,7 +20,7 @@ _BATCH_DELAY = 0.004
 _REJECTED_DELAY = 10
 
 
-def _decode(response: httpx.Response) -> tuple[list[str], bool, str]:
+def _decode(response: Response) -> tuple[list[str], bool, str]:
     page = response.json()
     return list(page["keys_b64"]), page["reset"], page["cursor"]
 

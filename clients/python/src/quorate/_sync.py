@@ -75,7 +75,7 @@ class Client:
         self._caches = CacheStates(Reporter(options.get("on_cache_problem")))
         near = options.get("near_cache")
         self._near = None if near is None else NearCache(self._nodes, near)
-        self._runner = BlockingRunner(self._nodes.httpx_options())
+        self._runner = BlockingRunner(self._nodes)
         if self._near:
             weakref.finalize(self, self._near.close)
 

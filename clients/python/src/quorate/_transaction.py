@@ -4,13 +4,12 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Generic, TypedDict, TypeVar, Unpack
 
-import httpx
-
 from . import _wire as wire
 from ._bucket import BucketCore
 from ._codecs import encode_json
 from ._errors import ConditionFailedError, unknown_if_repeat
 from ._explain import decode_explain
+from ._http import Response
 from ._inheritance import inherit
 from ._operations import Delete, Duration, Get, Key, Operation, Put, PutOptions, checked
 from ._plan import Plan, Sleep, backoff
@@ -58,7 +57,7 @@ def transact(
 def _send(
     bucket: BucketCore[T], documents: list[Document], conditions: Conditions, options: TransactOptions
 ) -> Plan[list[Entry[T]]]:
-    def decode(response: httpx.Response) -> list[Entry[T]]:
+    def decode(response: Response) -> list[Entry[T]]:
         entries, answer = [], response.json()
         explain = decode_explain(answer.get("explain"))
         for document, result in zip(documents, answer["results"], strict=True):

@@ -12,11 +12,10 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, TypeVar
 
-import httpx
-
 from ._codecs import Codec, encode_json
 from ._errors import ErrorCode, ErrorReason, Failure
 from ._explain import decode_explain
+from ._http import Response
 from ._operations import Duration, Key, Operation
 from ._proxy import advice
 from ._results import Entry, ReadResult, Sibling, WriteResult
@@ -135,8 +134,8 @@ def encode_operation(operation: Operation[T], codec: Codec[T], defaults: Mapping
         document.setdefault("content_type", codec.content_type)
     if document.get("ttl", "never") != "never":
         document["ttl"] = format_duration(seconds("ttl", document["ttl"]))
-    for name in _FLAGS:
-        if document.pop(name, False):
+    for name in document.keys() & _FLAGS:
+        if document.pop(name):
             document[name] = True
     if document.pop("if_absent", False):
         document["if_none_match"] = "*"
@@ -146,12 +145,12 @@ def encode_operation(operation: Operation[T], codec: Codec[T], defaults: Mapping
         if isinstance(document[name], str):
             raise TypeError(f"{name} must be a collection of strings, not one string")
         document[name] = list(document[name])
-    for name, value in document.items():
-        if isinstance(value, Mapping):
-            document[name] = dict(value)
-        elif name in ("context", "content_type", "if_match", "idempotency_key"):
-            check_header(name, value)
-    if not all(isinstance(text, str) for item in document.get("meta", {}).items() for text in item):
+    for name in document.keys() & {"meta", "set", "increment"}:
+        if isinstance(document[name], Mapping):
+            document[name] = dict(document[name])
+    for name in document.keys() & {"context", "content_type", "if_match", "idempotency_key"}:
+        check_header(name, document[name])
+    if "meta" in document and not all(isinstance(text, str) for item in document["meta"].items() for text in item):
         raise TypeError("the names and values of meta must be str")
     return document
 
@@ -174,7 +173,8 @@ def object_request(bucket: str, document: Document) -> Request:
     request.is_optional = document.get("is_optional", False)
     request.query = {name: document[name] for name in _PARAMETERS + _FLAGS if name in document}
     request.headers = {header: document[name] for name, header in _HEADERS.items() if name in document}
-    request.headers |= _meta_headers(document.get("meta", {}))
+    if "meta" in document:
+        request.headers |= _meta_headers(document["meta"])
     if request.writes and request.idempotency_key is None:
         request.headers |= FIRST_ATTEMPT
     if etag := document.get("if_match"):
@@ -213,7 +213,7 @@ def decode_write(body: Document) -> WriteResult:
     return WriteResult(body.get("etag"), body.get("context"), body.get("replayed", False), explain=explain)
 
 
-def _explain_header(response: httpx.Response) -> Any:
+def _explain_header(response: Response) -> Any:
     """Returns the report that a node sends in a header if the body has no field for it."""
     header = response.headers.get("quorate-explain")
     try:
@@ -222,7 +222,7 @@ def _explain_header(response: httpx.Response) -> Any:
         return None
 
 
-def result_document(response: httpx.Response) -> Document:
+def result_document(response: Response) -> Document:
     """Returns the response to a single operation in the form of a result in a batch."""
     headers = response.headers
     floor, explain = headers["quorate-floor"], _explain_header(response)
@@ -248,14 +248,14 @@ def decode_problem(problem: Document, retry_after: float = 0, explain: Any = Non
     )
 
 
-def decode_failure(response: httpx.Response) -> Failure:
+def decode_failure(response: Response) -> Failure:
     header = response.headers.get("retry-after", "")
     retry_after = int(header) if header.isdecimal() else 0
     try:
         return decode_problem(response.json(), retry_after, _explain_header(response))
     except (ValueError, LookupError, TypeError, AttributeError):
         # A proxy may have forwarded the request before it failed.
-        status = response.status_code
+        status = response.status
         may_apply = status >= 500 or status == 408
         code = ErrorCode.UNREACHABLE if may_apply else ErrorCode.OVERLOADED if status == 429 else ErrorCode.UNEXPECTED
         detail = f"got status {status} without a Quorate error body; {advice(status)}"
