@@ -291,7 +291,7 @@ fn random_runs_fail_without_each_rule() {
             _ => 1,
         };
         let found = crate::sweep::search_seeds(first, 200)
-            .find_map(|seed| Some((seed, run(seed, dense(seed), Some(bug), &mut Coverage::default()).err()?)));
+            .find_map(|seed| Some((seed, run(seed, dense(seed), Some(*bug), &mut Coverage::default()).err()?)));
         eprintln!("{bug:?}: {found:?}");
         found.is_some()
     };
