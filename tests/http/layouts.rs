@@ -143,7 +143,7 @@ impl Server {
 #[test]
 fn layout_change_is_planned_committed_and_tracked() {
     with_cluster(4, async |server| {
-        let answer = server.post("/admin/layout/plans", json!({"add": ["n4"], "weights": {"n0": 2}})).await;
+        let answer = server.post("/admin/layout/plans", json!({"add": ["n4"], "weights": {"n0": 200}})).await;
         let plan = answer.json();
         assert_eq!(
             (answer.status, &plan["kind"], &plan["parent"], &plan["version"]),
@@ -151,7 +151,7 @@ fn layout_change_is_planned_committed_and_tracked() {
         );
         let members = plan["members"].as_array().unwrap();
         let changes: Vec<&Value> = members.iter().map(|member| &member["changes"]).collect();
-        assert_eq!(changes, [&json!(["weight 1 to 2"]), &json!([]), &json!([]), &json!([]), &json!(["joins"])]);
+        assert_eq!(changes, [&json!(["weight 100 to 200"]), &json!([]), &json!([]), &json!([]), &json!(["joins"])]);
         assert!(plan["copied"].as_u64().unwrap() > 0, "{plan}");
         assert_eq!(server.newest().version(), 1, "a plan changes nothing");
         let id = plan["id"].as_str().unwrap();
@@ -168,7 +168,7 @@ fn layout_change_is_planned_committed_and_tracked() {
         let view = server.get("/admin/layout").await.json();
         assert_eq!(json!([view["complete"], view["head"]["version"], view["reads_in"]]), json!([false, 2, 1]));
         assert_eq!(view["live"].as_array().unwrap().len(), 2);
-        assert_eq!(view["head"]["changes"], json!(["n0 weight 1 to 2", "n4 joins"]));
+        assert_eq!(view["head"]["changes"], json!(["n0 weight 100 to 200", "n4 joins"]));
         assert_eq!(view["deciders"], json!(["n0", "n1", "n2", "n3"]), "a joining node must not vote yet");
 
         server.steer_transfers(WorkerCommand::Resume);

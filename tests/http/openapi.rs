@@ -158,11 +158,13 @@ fn openapi_has_no_form_that_breaks_client_generators() {
 }
 
 /// Operations that may fail on a healthy cluster, with their expected error codes.
-const REFUSED: [(&str, &str); 33] = [
+const REFUSED: &[(&str, &str)] = &[
     // The example bucket has no change feed.
     ("getChanges", "bad_parameter"),
     ("getChangesHead", "bad_parameter"),
+    ("reportArchive", "bad_parameter"),
     // The example bucket keeps siblings.
+    ("restorePages", "precondition_needs_cas"),
     ("listCachedKeys", "bad_parameter"),
     ("listCachedKeysHead", "bad_parameter"),
     ("transaction", "precondition_needs_cas"),
@@ -183,20 +185,11 @@ const REFUSED: [(&str, &str); 33] = [
     ("getDiskFault", "not_known"),
     ("getDiskFaultHead", "not_known"),
     ("setDiskFault", "not_known"),
-    // Only a node's own listeners serve backups; see tests/cluster/backups.
-    ("beginBackup", "not_yet"),
-    ("recordBackup", "not_yet"),
-    ("recordRestore", "not_yet"),
-    ("restorePages", "not_yet"),
-    ("reportArchive", "not_yet"),
-    ("forgetArchive", "not_yet"),
-    ("getSnapshotPart", "not_yet"),
-    ("getSnapshotPartHead", "not_yet"),
-    ("readSnapshotFile", "not_yet"),
-    ("readSnapshotFileHead", "not_yet"),
-    // The same holds for the busiest keys; see tests/cluster/usage.
-    ("getHot", "not_yet"),
-    ("getHotHead", "not_yet"),
+    // No link names a snapshot's member or file; see tests/cluster/backups.
+    ("getSnapshotPart", "not_known"),
+    ("getSnapshotPartHead", "not_known"),
+    ("readSnapshotFile", "not_known"),
+    ("readSnapshotFileHead", "not_known"),
     // The snapshot may still be in progress.
     ("removeSnapshot", "not_known"),
 ];
@@ -253,7 +246,7 @@ async fn every_openapi_example_succeeds() {
             match refused {
                 // A HEAD response has no body with an error code.
                 Some((_, code)) if answer.status >= 400 => {
-                    assert!(verb == "HEAD" || answer.problem() == *code, "{verb} {target}");
+                    assert!(verb == "HEAD" || answer.problem() == *code, "{verb} {target}: {}", answer.problem());
                 }
                 _ => assert!(
                     answer.status < 300,
