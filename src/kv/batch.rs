@@ -22,6 +22,7 @@ use futures_util::stream::FuturesUnordered;
 pub(crate) use self::order::run_in_order;
 pub(crate) use self::window::BatchSlots;
 use self::window::Window;
+use super::cache::OnMiss;
 use super::{
     Error, ErrorCode, ErrorReason, Kv, Outcome, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer, WriteOptions,
     WriteRequest,
@@ -272,9 +273,9 @@ async fn run_operation<K: Kv + ?Sized>(kv: &K, item: &BatchItem, spent: Duration
         BatchItem::Write(_) if full && item.returns_value() => BatchResult::Wrote(Err(too_many_bytes())),
         BatchItem::Read(..) if left.is_zero() => BatchResult::Read(Err(late(ErrorCode::ReadTimeout))),
         BatchItem::Write(_) if left.is_zero() => BatchResult::Wrote(Err(late(ErrorCode::WriteTimeout))),
-        BatchItem::Read(id, options) => {
-            BatchResult::Read(kv.get(id.clone(), ReadOptions { timeout: left, ..options.clone() }).await)
-        }
+        BatchItem::Read(id, options) => BatchResult::Read(
+            kv.get(id.clone(), ReadOptions { timeout: left, on_miss: OnMiss::Report, ..options.clone() }).await,
+        ),
         BatchItem::Write(request) => {
             let mut request = request.clone();
             request.options.timeout = left;

@@ -87,8 +87,11 @@ impl Peers {
         older_layouts: Vec<u64>,
         budget: Duration,
     ) -> impl Future<Output = Result<CallResponse, CallError>> + Send + use<> {
-        // Barriers, listings and named messages can take long on the peer, so they would distort the latency estimate.
-        let is_slow = matches!(body, RequestBody::Settle(_) | RequestBody::List(_) | RequestBody::Named(_));
+        // These can take long on the peer, so they would distort the latency estimate.
+        let is_slow = matches!(
+            body,
+            RequestBody::Settle(_) | RequestBody::List(_) | RequestBody::HandedWrite(_) | RequestBody::Named(_)
+        );
         let is_replica_call = matches!(body, RequestBody::Read(_) | RequestBody::Write(_));
 
         let (timeline, sampled) =

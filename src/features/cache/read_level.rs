@@ -42,10 +42,11 @@ impl Cache {
         let shortfall = |probed: &Probed| required.shortfall(|owner| probed.responders.contains(&owner));
         let probe = |wait| self.probe(target, Reach::ThisRegion.owners(target), 0, wait);
 
-        // A slow owner delays the read for long only if the level needs it.
+        // A slow owner delays the read for long only if the level needs it. The probe waits for every owner, and a read
+        // without time left would take the others for silent too, and report a miss.
         let mut probed = probe(owner_wait(timeout)).await;
         if shortfall(&probed).is_some() {
-            probed = probe(deadline.since(self.env.clock.now())).await;
+            probed = probe(deadline.since(self.env.clock.now()) / 2).await;
         }
         if let Some(shortfall) = shortfall(&probed) {
             let detail = format!("only {shortfall} responded; retry, or use a lower r");

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use super::BucketHandle;
 use crate::kv::{Error, Kv, KvWrapper, WriteAnswer, WriteRequest};
 use crate::platform::env::{BoxFuture, Clock, Moment};
-use crate::protocol::types::ObjectId;
 use crate::protocol::types::sync::Mutex;
+use crate::protocol::types::{Bucket, ObjectId};
 
 impl<C> BucketHandle<C> {
     /// Returns a handle for one write and its repeats, which apply once. `key` has 1 to 255 bytes.
@@ -72,5 +72,9 @@ impl KvWrapper for Idempotent {
             }
         }
         self.kv.submit(request)
+    }
+
+    fn wrap_local_hit(&self, bucket: &Bucket, key: &[u8]) -> Option<Bytes> {
+        self.kv.local_hit(bucket, key)
     }
 }

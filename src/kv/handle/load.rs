@@ -7,7 +7,8 @@
 //! 3. `load_and_fill` runs the loader after a miss, under the lease if the bucket grants one, and stores the result.
 //! 4. `load_without_cache` runs the loader after any failure of the cache, and stores nothing.
 //!
-//! `miss` has the requests, and `shared_loads` lets concurrent calls use each other's results.
+//! `miss` has the requests, and `shared_loads` lets concurrent calls use each other's results. A node answers those
+//! requests in `node::requests::cache_api` and `features::cache::read`.
 //!
 //! No item is held across an await, so that the future is `Send` whatever the item's type.
 
@@ -165,12 +166,12 @@ impl<'a, C: Codec> Call<'a, C> {
         }
 
         let write = overrides.write(defaults);
-        self.read_or_lease(KeyRequests { kv: &**kv, id, defaults, read: uncached(read.r, read), write }, not_found)
+        self.read_until_settled(KeyRequests { kv: &**kv, id, defaults, read: uncached(read.r, read), write }, not_found)
             .await
     }
 
     /// Repeats the read while other callers are loading, and once after it has evicted a value that does not decode.
-    async fn read_or_lease(
+    async fn read_until_settled(
         &self,
         requests: KeyRequests<'a>,
         not_found: Option<NotFound<'_>>,

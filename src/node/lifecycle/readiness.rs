@@ -7,7 +7,7 @@
 //! A rebuild cannot finish while a member that it needs is down. The node is then ready only provisionally, if the other
 //! replicas can serve its requests, and waits for the rebuild again when the member returns.
 //!
-//! `dynamo::peers::recognition` and `dynamo::peers::rejection` supply the members' view of this node, and
+//! `dynamo::peers::recognition` and `dynamo::peers::handshakes` supply the members' view of this node, and
 //! `cli::daemon::startup` tells the service manager.
 
 mod strict;

@@ -43,7 +43,12 @@ impl CacheRequests {
     }
 
     /// Answers a read from this node's own fresh entry, if the read's level allows that.
-    pub(super) fn local_hit(&self, bucket: &CacheBucket, id: &ObjectId, options: &ReadOptions) -> Option<ReadAnswer> {
+    pub(super) fn local_answer(
+        &self,
+        bucket: &CacheBucket,
+        id: &ObjectId,
+        options: &ReadOptions,
+    ) -> Option<ReadAnswer> {
         if !options.r.is_one() || !serves_local_hits(&self.node) {
             return None;
         }
@@ -57,7 +62,7 @@ impl CacheRequests {
         id: ObjectId,
         options: ReadOptions,
     ) -> Result<ReadAnswer, Error> {
-        if let Some(hit) = self.local_hit(&bucket, &id, &options) {
+        if let Some(hit) = self.local_answer(&bucket, &id, &options) {
             return Ok(hit);
         }
 

@@ -51,7 +51,7 @@ impl Requests {
         // run, so every read of a cache is cooperative.
         if let Some(cache) = &cache
             && !self.needs_observation(&id.bucket, &options)
-            && let Some(hit) = self.caches.local_hit(cache, &id, &options)
+            && let Some(hit) = self.caches.local_answer(cache, &id, &options)
         {
             let key = id.key.as_bytes();
             let bytes = (key.len() + hit.bytes()) as u64;

@@ -1,4 +1,4 @@
-//! The Redis protocol. It reaches the node only through the traits of `kv`.
+//! The Redis protocol.
 //!
 //! A `connection` runs the `decoder` and passes each command to its `session`, which checks the caller's `access`.
 //! Commands on keys wait in a `pipeline`, and then run on their `database` as pure programs of `datatypes::redis`. One
