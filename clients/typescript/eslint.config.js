@@ -16,4 +16,12 @@ export default [
       ],
     },
   },
+  // A browser must be able to load the package, so it reaches Node.js only through runtime.ts.
+  {
+    files: ['src/**'],
+    rules: {
+      'no-restricted-globals': ['error', 'Buffer', 'process'],
+      '@typescript-eslint/no-restricted-imports': ['error', { patterns: [{ regex: '^[^.]', allowTypeImports: true }] }],
+    },
+  },
 ];

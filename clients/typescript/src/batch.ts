@@ -30,6 +30,8 @@ const MAX_OPERATIONS = 100;
 const MAX_BYTES = 768 << 10;
 /** The fields that make a patch more than a plain increment. */
 const ORDERED_FIELDS = ['add', 'remove', 'set', 'clear', 'context', 'if_match', 'if_none_match'] as const;
+/** The fields that apply to a whole request, and are not sent with an operation. */
+const REQUEST_FIELDS: (keyof Document)[] = ['explain', 'firstAttemptAt', 'isOptional'];
 
 export type BatchResult<T> = ReadResult<T> | WriteResult | RequestError;
 
@@ -211,6 +213,14 @@ async function sendWithRetries<T>(core: Core<T>, items: Item<T>[], options: Call
   }
 }
 
+function toWire(document: Document, bucket: string): Record<string, unknown> {
+  const wire: Record<string, unknown> = { bucket };
+  for (const name of Object.keys(document) as (keyof Document)[]) {
+    if (document[name] !== undefined && !REQUEST_FIELDS.includes(name)) wire[name] = document[name];
+  }
+  return wire;
+}
+
 async function send<T>(
   core: Core<T>,
   items: Item<T>[],
@@ -238,9 +248,8 @@ async function send<T>(
       return op === 'get' || op === 'patch' ? decodeRead(key_b64, result, core.codec) : decodeWrite(result);
     });
   };
-  const shared = { bucket: core.name, explain: undefined, firstAttemptAt: undefined, isOptional: undefined };
-  const ops = items.map(({ document }) => ({ ...document, ...shared }));
-  const writes = ops.some(({ op }) => op !== 'get');
+  const ops = items.map(({ document }) => toWire(document, core.name));
+  const writes = items.some(({ document }) => document.op !== 'get');
   // A node explains all operations of a batch or none.
   const explain = items.some(({ document }) => document.explain);
   const firstAttempts = items.flatMap(({ document }) => document.firstAttemptAt ?? []);

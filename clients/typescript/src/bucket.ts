@@ -94,7 +94,8 @@ export class Bucket<T> {
 
   /** Reads all siblings of a key. A key without a value is no error. */
   async get(key: Key, options?: ReadOptions): Promise<ReadResult<T>> {
-    return (await nearRead(this.#core, key, { ...options })) ?? this.#core.read({ ...options, op: 'get', key });
+    const near = this.#core.near && (await nearRead(this.#core, key, { ...options }));
+    return near ?? (await this.#core.read({ ...options, op: 'get', key }));
   }
 
   /**

@@ -39,8 +39,11 @@ export function checked<O extends object>(options: O, allowed: string[]): O {
 
 /** Returns those of the named options that are set. */
 export function pick<O extends object>(options: O, names: string[]): O {
-  const entries = Object.entries(options).filter(([name, value]) => names.includes(name) && value !== undefined);
-  return Object.fromEntries(entries) as O;
+  const picked = {} as O;
+  for (const name of Object.keys(options) as (keyof O & string)[]) {
+    if (options[name] !== undefined && names.includes(name)) picked[name] = options[name];
+  }
+  return picked;
 }
 
 export function checkHeader(name: string, value: string | undefined): string | undefined {

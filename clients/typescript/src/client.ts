@@ -9,7 +9,7 @@ import type { NearCacheStats } from './near-table.js';
 import type { BucketOptions } from './options.js';
 import { Reporter } from './problems.js';
 
-/** A client of one cluster. Its connections belong to `fetch`, so it needs closing only with a near cache. */
+/** A client of one cluster. Idle connections close by themselves, so it needs closing only with a near cache. */
 export class Client {
   readonly #nodes: Nodes;
   readonly #settings = new Map<string, Settings>();

@@ -1,7 +1,6 @@
 // The state behind a bucket handle, and its operations on single keys.
 
 import type { CacheState } from './cache-state.js';
-import { CALL, pick } from './checks.js';
 import type { Codec } from './codecs.js';
 import { ContextRead, implies, overlapsItself, usesExpiry } from './context-read.js';
 import {
@@ -96,12 +95,13 @@ export class Core<T> {
     return new Core(nodes, settingsByBucket, near, name, cache, codec, defaults, floors, true);
   }
 
-  callOptions(options: CallOptions): CallOptions {
-    return { ...pick(this.defaults, CALL), ...pick(options, CALL) };
+  callOptions({ timeoutMs = this.defaults.timeoutMs, signal = this.defaults.signal }: CallOptions): CallOptions {
+    return { timeoutMs, signal };
   }
 
   call<R>(request: Request, decode: (reply: Reply) => R, options: CallOptions): Promise<R> {
-    return this.nodes.call({ ...request, isBackground: this.isBackground }, decode, this.callOptions(options));
+    if (this.isBackground) request = { ...request, isBackground: true };
+    return this.nodes.call(request, decode, this.callOptions(options));
   }
 
   encode(operation: Operation<T>): Document {
@@ -168,7 +168,7 @@ export class Core<T> {
 
   /** Applies a response to the session and the near cache. */
   record(document: Document, sent: string[], { floor, etag }: WireResult): void {
-    if (!floor) return;
+    if (!floor || !(this.floors || this.near)) return;
     const name = this.objectName(document.key_b64);
     this.floors?.record(document.key_b64, sent, floor);
     this.nearFloors(document)?.record(name, sent, floor);
@@ -196,20 +196,20 @@ export class Core<T> {
 
   send<R>(document: Document, decode: (result: SingleResult) => R, options: CallOptions, waitMs = 0): Promise<R> {
     const sendOnce = async () => {
-      const held = await this.addFloor(document, options);
+      const held = this.floors || this.near ? await this.addFloor(document, options) : [];
       const decodeReply = (reply: Reply) => {
         const result = toResult(reply);
         this.record(document, held, result);
         return decode(result);
       };
-      return this.call({ ...objectRequest(this.name, document), waitMs }, decodeReply, options);
+      return await this.call(objectRequest(this.name, document, waitMs), decodeReply, options);
     };
-    return this.invalidating(document.op === 'get' ? [] : [document.key_b64], () =>
+    const sendWithValidFloor = () =>
       sendOnce().catch((error: unknown) => {
         if (error instanceof NotAppliedError && this.dropRejectedFloor(document, error.code)) return sendOnce();
         throw error;
-      }),
-    );
+      });
+    return document.op === 'get' ? sendWithValidFloor() : this.invalidating([document.key_b64], sendWithValidFloor);
   }
 
   /** Returns the reads that a write needs in order to replace the current values, or makes it an overwrite. */
@@ -254,6 +254,8 @@ export class Core<T> {
   ): Promise<R> {
     const { timeoutMs, signal, ...operation } = step;
     const document = complete(this.encode(operation));
+    if (step.op === 'get') return await this.send(document, (result) => decode(result, document.key_b64), step);
+
     const { restore } = this.cache;
     const isPlainWrite = ['put', 'delete'].includes(document.op) && !document.if_match && !document.if_none_match;
     if (!isPlainWrite) return this.sendWithContext(step, document, decode);

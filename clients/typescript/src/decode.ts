@@ -7,12 +7,10 @@ import { decodeExplain } from './explain.js';
 import type { Key } from './options.js';
 import { advice } from './proxy.js';
 import { Entry, ReadResult, type Sibling, WriteResult } from './results.js';
+import type { Received, ResponseHeaders } from './transport.js';
 
 /** A response that has been read to its end. */
-export interface Reply {
-  status: number;
-  headers: Headers;
-  body: string;
+export interface Reply extends Received {
   /** Whether it shows that the request was not repeated on its way. */
   isSentOnce: boolean;
 }
@@ -64,7 +62,7 @@ export function required<V>(name: string, value: V | null | undefined): V {
   return value;
 }
 
-function decodeKey(encoded: string): Key {
+export function decodeKey(encoded: string): Key {
   const data = fromBase64(encoded);
   try {
     return text.decode(data);
@@ -73,26 +71,35 @@ function decodeKey(encoded: string): Key {
   }
 }
 
-export function toSibling<T>(fields: Omit<Sibling<T>, 'value'>, codec: Codec<T>): Sibling<T> {
-  const { data, contentType, meta, expiresAt } = fields;
-  return {
-    data,
-    get value() {
-      return codec.decode(this.data);
-    },
-    contentType,
-    meta,
-    expiresAt,
-  };
+/** The `value` property for each codec. A getter of its own would make each sibling a slow object in V8. */
+const valueProperties = new WeakMap<object, PropertyDescriptor>();
+
+export function toSibling<T>({ data, contentType, meta, expiresAt }: Omit<Sibling<T>, 'value'>, codec: Codec<T>) {
+  let property = valueProperties.get(codec);
+  if (!property) {
+    property = {
+      enumerable: true,
+      configurable: true,
+      get(this: Sibling<T>) {
+        return codec.decode(this.data);
+      },
+    };
+    valueProperties.set(codec, property);
+  }
+  return Object.defineProperty({ data, contentType, meta, expiresAt }, 'value', property) as Sibling<T>;
 }
 
 /** A compact listing has only `value` if the bytes are text. */
 function decodeValue({ value, value_b64 }: WireSibling): Uint8Array {
   const isText = value_b64 === undefined && typeof value === 'string';
-  return isText ? new TextEncoder().encode(value) : fromBase64(required('value_b64', value_b64));
+  return isText ? text.encode(value) : fromBase64(required('value_b64', value_b64));
 }
 
-export function decodeEntry<T>(keyB64: string, { siblings, etag, explain }: WireResult, codec: Codec<T>): Entry<T> {
+export function decodeEntry<T>(keyB64: string, result: WireResult, codec: Codec<T>): Entry<T> {
+  return toEntry(decodeKey(keyB64), result, codec);
+}
+
+export function toEntry<T>(key: Key, { siblings, etag, explain }: WireResult, codec: Codec<T>): Entry<T> {
   const all = required('siblings', siblings);
   const live = all
     .filter((sibling) => !sibling.deleted)
@@ -105,7 +112,7 @@ export function decodeEntry<T>(keyB64: string, { siblings, etag, explain }: Wire
     .map((fields) => toSibling(fields, codec));
   const liveEtag = live.length > 0 ? (etag ?? undefined) : undefined;
   const hasDelete = live.length > 0 && live.length < all.length;
-  return new Entry(decodeKey(keyB64), live, liveEtag, undefined, decodeExplain(explain), hasDelete);
+  return new Entry(key, live, liveEtag, undefined, decodeExplain(explain), hasDelete);
 }
 
 export function decodeRead<T>(keyB64: string, result: WireResult, codec: Codec<T>): ReadResult<T> {
@@ -117,7 +124,7 @@ export function decodeWrite({ etag, context, replayed, explain }: WireResult): W
 }
 
 /** Returns the report that a node sends in a header if the body has no field for it. */
-function explainHeader(headers: Headers): unknown {
+function explainHeader(headers: ResponseHeaders): unknown {
   const header = headers.get('quorate-explain');
   try {
     return header ? JSON.parse(text.decode(fromBase64(header))) : undefined;
@@ -133,9 +140,14 @@ export function toResult({ headers, body }: Reply): SingleResult {
   const lease = headers.get('quorate-lease') ?? undefined;
   const ageMs = Number(headers.get('age')) * 1000 || 0;
   const explain = explainHeader(headers);
-  if (body) return { explain, ...(JSON.parse(body) as WireResult), floor, cacheStatus, lease, ageMs };
+  if (body) {
+    const { siblings, etag, context, replayed, explain: report = explain } = JSON.parse(body) as WireResult;
+    return { siblings, etag, context, replayed, explain: report, floor, cacheStatus, lease, ageMs };
+  }
+
   const etag = headers.get('etag')?.replaceAll('"', '');
-  return { floor, etag, context: headers.get('quorate-context'), replayed: headers.has('quorate-replayed'), explain };
+  const replayed = headers.get('quorate-replayed') !== null;
+  return { floor, etag, context: headers.get('quorate-context'), replayed, explain };
 }
 
 export function decodeProblem(problem: Problem, retryAfterMs?: number, explain?: unknown): Failure {

@@ -4,6 +4,7 @@ import { checked, checkHeader, FIELDS, fitsHeader, PATCH_PARTS, pick } from './c
 import { type Codec, text } from './codecs.js';
 import { formatJson } from './json.js';
 import type { BucketOptions, Key, Level, Operation, Patch, PutOptions } from './options.js';
+import { nodeJs } from './runtime.js';
 import { checkDuration, formatDuration } from './time.js';
 
 const MAX_KEY_BYTES = 1024;
@@ -70,19 +71,27 @@ export interface Request {
 }
 
 /** Returns a string with one character for each byte, which is the form that `btoa` and `Headers` take. */
-export function toByteString(data: Uint8Array): string {
+function toByteString(data: Uint8Array): string {
   let result = '';
   for (let at = 0; at < data.length; at += 8192) result += String.fromCharCode(...data.subarray(at, at + 8192));
   return result;
 }
 
+/** In Node.js, it converts base64 many times faster than `btoa` and `atob`. */
+const NodeBuffer = nodeJs?.getBuiltinModule('buffer').Buffer;
+
 export function toBase64(data: Uint8Array): string {
+  if (NodeBuffer) return NodeBuffer.from(data).toString('base64url');
   return btoa(toByteString(data)).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '');
 }
 
 export function fromBase64(encoded: string): Uint8Array {
+  // The copy keeps a small value from sharing its `buffer` with other data.
+  if (NodeBuffer) return new Uint8Array(NodeBuffer.from(encoded, 'base64url'));
   const characters = atob(encoded.replaceAll('-', '+').replaceAll('_', '/'));
-  return new Uint8Array(characters.length).map((_, index) => characters.charCodeAt(index));
+  const data = new Uint8Array(characters.length);
+  for (let at = 0; at < data.length; at++) data[at] = characters.charCodeAt(at);
+  return data;
 }
 
 export function encodeKey(key: Key): string {
@@ -108,6 +117,11 @@ function checkIncrement(increment: NonNullable<Patch['increment']>): void {
   }
 }
 
+function encodeTtl(ttlMs: number | undefined): string | undefined {
+  if (ttlMs === undefined) return undefined;
+  return ttlMs === Infinity ? 'never' : formatDuration(checkDuration('ttlMs', ttlMs));
+}
+
 export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, defaults: BucketOptions): Document {
   const { op, key, ...fields } = operation;
   if (!Object.hasOwn(FIELDS, op)) throw new TypeError(`op must be one of ${Object.keys(FIELDS).join(', ')}, got ${op}`);
@@ -123,13 +137,17 @@ export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, def
     key_b64: encodeKey(key),
     // For a write, it is the level of the read before it.
     r: op === 'get' ? r : undefined,
-    ...{ w, sloppy, durable, meta, set, clear, explain },
+    w,
+    sloppy,
+    durable,
+    meta,
+    set,
+    clear,
+    explain,
     increment: op === 'increment' ? (increment ?? 1) : increment,
-    ...(ttlMs !== undefined && { ttl: ttlMs === Infinity ? 'never' : formatDuration(checkDuration('ttlMs', ttlMs)) }),
-    ...(op === 'put' && {
-      value_b64: toBase64(codec.encode(operation.value)),
-      content_type: checkHeader('contentType', given.contentType ?? codec.contentType),
-    }),
+    ttl: encodeTtl(ttlMs),
+    value_b64: op === 'put' ? toBase64(codec.encode(operation.value)) : undefined,
+    content_type: op === 'put' ? checkHeader('contentType', given.contentType ?? codec.contentType) : undefined,
     keep_ttl: given.keepTtl ? true : undefined,
     one_round_trip: given.oneRoundTrip ? true : undefined,
     add: encodeMembers('add', given.add),
@@ -142,7 +160,7 @@ export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, def
   };
 }
 
-export function objectRequest(bucket: string, document: Document): Request {
+export function objectRequest(bucket: string, document: Document, waitMs = 0): Request {
   const { op, key_b64, r, w, sloppy, durable, repair, ttl, expires_at, if_match, value_b64 } = document;
   const { keep_ttl, touch, one_round_trip, overwrite } = document;
   const headers: Request['headers'] = {
@@ -154,9 +172,9 @@ export function objectRequest(bucket: string, document: Document): Request {
     'quorate-lease': document.lease,
     'quorate-role': document.role,
     'quorate-inherit': document.inherit,
-    ...(op !== 'get' && document.idempotency_key === undefined && FIRST_ATTEMPT),
   };
-  Object.assign(headers, metaHeaders(document.meta ?? {}));
+  if (op !== 'get' && document.idempotency_key === undefined) Object.assign(headers, FIRST_ATTEMPT);
+  if (document.meta) Object.assign(headers, metaHeaders(document.meta));
   const value = value_b64 === undefined ? undefined : fromBase64(value_b64);
   return {
     method: op.toUpperCase(),
@@ -168,9 +186,33 @@ export function objectRequest(bucket: string, document: Document): Request {
     writes: op !== 'get',
     idempotencyKey: document.idempotency_key,
     firstAttemptAt: document.firstAttemptAt,
+    waitMs,
     explain: document.explain,
     isOptional: document.isOptional,
   };
+}
+
+/** Returns the parameters that are the same in every attempt, each after an `&`. */
+export function encodeQuery({ query, explain }: Request): string {
+  let encoded = explain ? '&explain=1' : '';
+  for (const name in query) {
+    const value = query[name];
+    if (value === undefined) continue;
+    for (const item of Array.isArray(value) ? value : [value]) encoded += `&${name}=${encodeURIComponent(item)}`;
+  }
+  return encoded;
+}
+
+/** Returns the headers that are the same in every attempt, with their values as UTF-8 bytes. */
+export function encodeHeaders(request: Request, authorization: string | undefined): Record<string, string> {
+  const encoded: Record<string, string> = { accept: 'application/vnd.quorate.object+json, application/json' };
+  const add = (name: string, value: string | undefined) => {
+    if (value !== undefined) encoded[name] = /^[ -~]*$/.test(value) ? value : toByteString(text.encode(value));
+  };
+  for (const name in request.headers) add(name, request.headers[name]);
+  add('authorization', authorization);
+  add('idempotency-key', request.idempotencyKey);
+  return encoded;
 }
 
 /** Gives each entry a header, unless HTTP would alter or refuse one of them. */

@@ -8,27 +8,29 @@
 // does not apply it again.
 //
 // A rate limit applies to the whole cluster, so a request that exceeds one waits and stays with its node. That
-// costs time, but no attempt.
+// costs time, but no attempt. Neither does a connection that the node has closed while it was idle.
 
 import { checked, CLIENT } from './checks.js';
-import { text } from './codecs.js';
 import { decodeFailure, type Reply } from './decode.js';
-import { type Request, toByteString } from './encode.js';
+import { destinationOf } from './dial.js';
+import { encodeHeaders, encodeQuery, type Request } from './encode.js';
 import { Doubt, doubtAfter, type Failure, isTransient, lacksReplicas, toError } from './errors.js';
+import { type Fetch, FetchTransport } from './fetch-transport.js';
+import { nodeTransports, usesEnvironmentProxy } from './node-transport.js';
 import type { CallOptions, NearCacheOptions } from './options.js';
 import type { CacheProblem } from './problems.js';
 import { isSentOnce, markIfUnproven } from './proxy.js';
 import { randomId } from './random.js';
+import { nodeJs } from './runtime.js';
 import { backoff, checkDuration, formatDuration, sleep } from './time.js';
 import { traceHeaders } from './trace.js';
+import { Cancellation, type Message, type Transport } from './transport.js';
 
 const MAX_NODE_TIMEOUT_MS = 30_000;
 /** Extra time to wait for a response beyond the timeout sent to the node. */
 const GRACE_MS = 250;
 /** An attempt of a read that the caller can do without gets a fifth of the timeout, but at least this long. */
 const MIN_OPTIONAL_WAIT_MS = 1000;
-/** The codes with which Node.js reports that it could not connect, or did not accept the node's certificate. */
-const NOT_SENT = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT|UNABLE_TO_VERIFY_LEAF_SIGNATURE)$|CERT/;
 
 export interface ClientOptions {
   token?: string;
@@ -36,8 +38,8 @@ export interface ClientOptions {
   timeoutMs?: number;
   /** The default is 8, or the number of endpoints if that is higher. Above 1, rate-limited attempts do not count. */
   maxAttempts?: number;
-  /** Replaces the global `fetch`, for example to trust another CA. */
-  fetch?: (url: string, init: RequestInit) => Promise<Response>;
+  /** Sends all requests, for example through a proxy or with a client certificate. */
+  fetch?: Fetch;
   /** Answers reads of one replica from this process's memory. A client with it needs `close`. */
   nearCache?: NearCacheOptions;
   /**
@@ -49,7 +51,24 @@ export interface ClientOptions {
   onCacheProblem?: (problem: CacheProblem) => unknown;
 }
 
-type Attempt<R> = { value: R } | { failure: Failure; timedOut?: boolean };
+type Attempt<R> = { value: R } | { failure: Failure; timedOut?: boolean; wasStale?: boolean };
+
+interface Endpoint {
+  url: string;
+  /** The path that precedes every route, or an empty string. */
+  prefix: string;
+  /** The host and port, as a node lists its own. */
+  address: string;
+  transport: Transport;
+}
+
+/** The times of one attempt. */
+interface Timing {
+  /** The time that the node gets, less whatever passes until the request is sent. */
+  limitMs: number;
+  /** Returns the time since the first attempt, if that may have applied the write. */
+  ageMs: (() => number) | undefined;
+}
 
 /** The end of a call. `doubt` is what the attempts before the successful one have left. */
 export type Ending<R> = { value: R; doubt: Doubt; node: number } | { failure: Failure };
@@ -63,30 +82,42 @@ function parseEndpoint(endpoint: string): string {
   return url.href.replace(/\/+$/, '');
 }
 
+function toEndpoints(endpoints: string[], fetch: Fetch | undefined): Endpoint[] {
+  const urls = endpoints.map((endpoint) => new URL(endpoint));
+  const transports =
+    nodeJs && !fetch && !usesEnvironmentProxy(nodeJs)
+      ? nodeTransports(nodeJs, urls)
+      : urls.map((url) => new FetchTransport(url, fetch));
+  return urls.map((url, index) => ({
+    url: endpoints[index]!,
+    prefix: endpoints[index]!.slice(url.origin.length),
+    address: `${url.hostname}:${destinationOf(url).port}`,
+    transport: transports[index]!,
+  }));
+}
+
 /** A client's endpoints and retry policy. */
 export class Nodes {
   readonly timeoutMs: number;
   readonly maxAttempts: number;
-  private readonly endpoints: string[];
   // These can hold secrets, and a `private` field would show in logs and JSON.
   readonly #authorization: string | undefined;
-  readonly #fetch: ClientOptions['fetch'];
+  readonly #endpoints: Endpoint[];
   readonly #injectTrace: ClientOptions['injectTrace'];
   private preferred = 0;
 
   constructor(endpoints: string | readonly string[], options: ClientOptions) {
     const { token, timeoutMs, maxAttempts, fetch, injectTrace } = checked(options, CLIENT);
     const urls = typeof endpoints === 'string' ? endpoints.split(',') : endpoints;
-    this.endpoints = [...new Set(urls.map(parseEndpoint))];
-    if (this.endpoints.length === 0) throw new RangeError('a client needs at least one endpoint');
+    this.#endpoints = toEndpoints([...new Set(urls.map(parseEndpoint))], fetch);
+    if (this.#endpoints.length === 0) throw new RangeError('a client needs at least one endpoint');
     this.timeoutMs = checkDuration('timeoutMs', timeoutMs ?? 5000);
-    this.maxAttempts = maxAttempts ?? Math.max(8, this.endpoints.length);
+    this.maxAttempts = maxAttempts ?? Math.max(8, this.#endpoints.length);
     if (!(this.maxAttempts >= 1)) throw new RangeError(`maxAttempts must be at least 1, got ${maxAttempts}`);
     if (token !== undefined && !/^[!-~]+$/.test(token.trim())) {
       throw new TypeError('the token must be printable ASCII without spaces');
     }
     this.#authorization = token && `Bearer ${token.trim()}`;
-    this.#fetch = fetch;
     if (injectTrace !== undefined && typeof injectTrace !== 'function') {
       throw new TypeError(`injectTrace must be a function, got ${typeof injectTrace}`);
     }
@@ -96,7 +127,7 @@ export class Nodes {
   /** Sends a request until it succeeds, fails permanently or runs out of time or attempts. */
   async call<R>(request: Request, decode: (reply: Reply) => R, options: CallOptions): Promise<R> {
     const idempotencyKey = request.idempotencyKey ?? (request.writes ? randomId() : undefined);
-    const ending = await this.tryCall({ ...request, idempotencyKey }, decode, options);
+    const ending = await this.tryCall(idempotencyKey ? { ...request, idempotencyKey } : request, decode, options);
     if ('value' in ending) return ending.value;
     throw toError(ending.failure, idempotencyKey, request.headers?.['quorate-context']);
   }
@@ -106,11 +137,17 @@ export class Nodes {
     if (this.#injectTrace && !request.isBackground) {
       request = { ...request, headers: { ...request.headers, ...traceHeaders(this.#injectTrace) } };
     }
-    const count = this.endpoints.length;
-    const queue = this.endpoints.map((_, offset) => ({ index: (this.preferred + offset) % count, readyAt: 0 }));
+    const count = this.#endpoints.length;
+    const queue = this.#endpoints.map((_, offset) => ({
+      index: (this.preferred + offset) % count,
+      readyAt: 0,
+      hasReconnected: false,
+    }));
     let deadline = performance.now() + checkDuration('timeoutMs', options.timeoutMs ?? this.timeoutMs);
     const firstAttemptAt = request.firstAttemptAt ?? Date.now();
     const began = performance.now() - Math.max(Date.now() - firstAttemptAt, 0);
+    // The monotonic clock may have stood still while the machine slept.
+    const age = () => Math.max(performance.now() - began, Date.now() - firstAttemptAt);
     let doubt = Doubt.None;
     let reported: Failure | undefined;
     for (let attempts = 1, rateLimited = 0; ; attempts++) {
@@ -118,15 +155,11 @@ export class Nodes {
       const canFailOver = attempts < count && attempts < this.maxAttempts;
       const share = Math.max(deadline - started, 1) / (canFailOver ? 2 : 1);
       const longest = request.isOptional ? Math.max((deadline - began) / 5, MIN_OPTIONAL_WAIT_MS) : Infinity;
-      const limit = Math.min(share, longest, MAX_NODE_TIMEOUT_MS);
-      if (doubt === Doubt.Attempt || request.firstAttemptAt) {
-        // The monotonic clock may have stood still while the machine slept.
-        const age = Math.max(started - began, Date.now() - firstAttemptAt);
-        request = { ...request, headers: { ...request.headers, 'quorate-retry-age': `${Math.ceil(age)}` } };
-      }
-      const attempt = await this.attempt(this.endpoints[node.index]!, request, decode, limit, options.signal);
+      const limitMs = Math.min(share, longest, MAX_NODE_TIMEOUT_MS);
+      const timing = { limitMs, ageMs: doubt === Doubt.Attempt || request.firstAttemptAt ? age : undefined };
+      const attempt = await this.attempt(this.#endpoints[node.index]!, request, decode, timing, options.signal);
       if ('value' in attempt) return { value: attempt.value, doubt, node: node.index };
-      const { failure, timedOut } = attempt;
+      const { failure, timedOut, wasStale } = attempt;
       if (request.writes) doubt = doubtAfter(failure, doubt);
 
       // An endpoint that is down says less than a serving node's answer, of which it is often the cause.
@@ -136,6 +169,11 @@ export class Nodes {
 
       const now = performance.now();
       deadline += Math.min(request.waitMs ?? 0, now - started);
+      if (wasStale && !node.hasReconnected && now < deadline) {
+        node.hasReconnected = true;
+        attempts--;
+        continue;
+      }
       if (failure.code === 'rate_limited') {
         node.readyAt = now + (failure.retryAfterMs ?? 0) + backoff(rateLimited++);
         if (this.maxAttempts > 1) attempts--;
@@ -159,63 +197,62 @@ export class Nodes {
 
   /** Starts later requests at the next node, unless they already start elsewhere. */
   leave(node: number): void {
-    if (this.preferred === node) this.preferred = (node + 1) % this.endpoints.length;
+    if (this.preferred === node) this.preferred = (node + 1) % this.#endpoints.length;
   }
 
   private async attempt<R>(
-    endpoint: string,
+    endpoint: Endpoint,
     request: Request,
     decode: (reply: Reply) => R,
-    limit: number,
+    timing: Timing,
     signal: AbortSignal | undefined,
   ): Promise<Attempt<R>> {
-    const [url, init] = this.build(endpoint, request, limit);
+    const message = this.build(endpoint, request, timing);
     signal?.throwIfAborted();
-    const controller = new AbortController();
-    const abort = () => controller.abort();
-    const timer = setTimeout(abort, (request.waitMs ?? 0) + limit + Math.min(GRACE_MS, limit / 4));
-    signal?.addEventListener('abort', abort);
-    let reply: Reply;
-    try {
-      const response = await (this.#fetch ?? fetch)(url, { ...init, signal: controller.signal });
-      const { status, headers } = response;
-      reply = { status, headers, body: await response.text(), isSentOnce: isSentOnce(endpoint, headers) };
-    } catch (error) {
+
+    // One timer covers the queue, the name lookup, the connection, TLS and the request.
+    const cancellation = new Cancellation();
+    const graceMs = Math.min(GRACE_MS, timing.limitMs / 4);
+    const timer = setTimeout(cancellation.cancel, Math.ceil(message.waitMs + timing.limitMs + graceMs));
+    signal?.addEventListener('abort', cancellation.cancel);
+    const response = await endpoint.transport.send(message, cancellation);
+    clearTimeout(timer);
+    signal?.removeEventListener('abort', cancellation.cancel);
+    if ('cause' in response) {
       signal?.throwIfAborted();
-      const cause = ((error as Error).cause ?? error) as { code?: unknown; message?: string };
-      const timedOut = controller.signal.aborted;
-      const detail = `no response from ${endpoint}: ${timedOut ? 'timed out' : cause.message || String(cause.code)}`;
-      return { failure: { code: 'unreachable', detail, mayApply: !NOT_SENT.test(String(cause.code)) }, timedOut };
-    } finally {
-      clearTimeout(timer);
-      signal?.removeEventListener('abort', abort);
+      const timedOut = cancellation.isCancelled;
+      const detail = `no response from ${endpoint.url}: ${timedOut ? 'timed out' : response.cause}`;
+      const failure: Failure = { code: 'unreachable', detail, mayApply: response.maybeSent };
+      return { failure, timedOut, wasStale: response.wasStale };
     }
+
+    const { status, headers, body } = response;
+    const reply = { status, headers, body, isSentOnce: isSentOnce(endpoint.address, headers) };
     const succeeded = (reply.status >= 200 && reply.status < 300) || (reply.status === 304 && request.waitMs);
     if (!succeeded) return { failure: markIfUnproven(decodeFailure(reply), reply.status, reply) };
     try {
       return { value: decode(reply) };
     } catch (error) {
-      const detail = `${endpoint} sent a malformed response (${String(error)}); is it a Quorate node?`;
+      const detail = `${endpoint.url} sent a malformed response (${String(error)}); is it a Quorate node?`;
       return { failure: { code: 'unexpected', detail, mayApply: true } };
     }
   }
 
-  private build(endpoint: string, request: Request, limit: number): [string, RequestInit] {
-    const query = new URLSearchParams(request.omitsTimeout ? {} : { timeout: formatDuration(limit) });
-    if (request.waitMs) query.set('wait', formatDuration(request.waitMs));
-    if (request.explain) query.set('explain', '1');
-    for (const [name, value] of Object.entries(request.query ?? {})) {
-      if (Array.isArray(value)) for (const item of value) query.append(name, item);
-      else if (value !== undefined) query.set(name, String(value));
-    }
-    const headers = new Headers({ accept: 'application/vnd.quorate.object+json, application/json' });
-    const given = { ...request.headers, authorization: this.#authorization, 'idempotency-key': request.idempotencyKey };
-    for (const [name, value] of Object.entries(given)) {
-      if (value !== undefined) headers.set(name, toByteString(text.encode(value)));
-    }
-    const body = request.body as BodyInit | undefined;
-    // A node does not read `+` as a space.
-    const search = String(query).replaceAll('+', '%20');
-    return [`${endpoint}${request.path}?${search}`, { method: request.method, headers, body, redirect: 'manual' }];
+  private build({ prefix }: Endpoint, request: Request, { limitMs, ageMs }: Timing): Message {
+    const started = performance.now();
+    const query = encodeQuery(request);
+    const finish = (waitMs: number) => {
+      // The node must give up before the client does, or the next attempt could overlap this one. A transport that has
+      // shortened the wait has spent that time itself.
+      const spentMs = waitMs < (request.waitMs ?? 0) ? 0 : Math.floor(performance.now() - started);
+      const timeout = request.omitsTimeout ? '' : `&timeout=${formatDuration(limitMs - spentMs)}`;
+      const wait = waitMs ? `&wait=${formatDuration(waitMs)}` : '';
+      return {
+        target: `${prefix}${request.path}?${(timeout + wait + query).slice(1)}`,
+        headers: ageMs && { 'quorate-retry-age': `${Math.ceil(ageMs())}` },
+      };
+    };
+    const headers = encodeHeaders(request, this.#authorization);
+    return { method: request.method, headers, body: request.body, waitMs: request.waitMs ?? 0, finish };
   }
 }

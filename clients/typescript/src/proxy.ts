@@ -5,22 +5,16 @@
 // response shows that the request was sent once.
 
 import type { Failure } from './errors.js';
-
-/** Returns whether this is Node.js. A browser itself repeats a request whose connection breaks, and does not say so. */
-function isNode(): boolean {
-  const { process } = globalThis as { process?: { versions?: { node?: string } } };
-  return process?.versions?.node !== undefined && !('document' in globalThis);
-}
+import { isBrowser } from './runtime.js';
+import type { ResponseHeaders } from './transport.js';
 
 /** Returns whether a response shows that nothing between the client and the node repeats requests. */
-export function isSentOnce(endpoint: string, headers: Headers): boolean {
-  if (!isNode()) return false;
+export function isSentOnce(dialled: string, headers: ResponseHeaders): boolean {
+  // A browser itself repeats a request whose connection breaks, and does not report that.
+  if (isBrowser()) return false;
   if (headers.get('quorate-proxy') === 'no-repeats') return true;
   const own = headers.get('quorate-address');
-  if (!own) return false;
-  const { hostname, port, protocol } = new URL(endpoint);
-  const dialled = `${hostname}:${port || (protocol === 'https:' ? 443 : 80)}`;
-  return own.split(',').some((address) => address.trim().toLowerCase() === dialled);
+  return !!own && own.split(',').some((address) => address.trim().toLowerCase() === dialled);
 }
 
 /** Marks a failure that may be the answer to a proxy's repeat. In a batch, `status` is that of the operation. */

@@ -3,7 +3,7 @@
 import { CALL, checked, READ } from './checks.js';
 import type { Codec } from './codecs.js';
 import type { Core } from './core.js';
-import { decodeEntry, decodeRead, type Reply, required, type WireResult, type WireSibling } from './decode.js';
+import { decodeKey, decodeRead, type Reply, required, toEntry, type WireResult, type WireSibling } from './decode.js';
 import { encodeKey, type Request } from './encode.js';
 import { RequestError } from './errors.js';
 import { decodeExplain, type Explain } from './explain.js';
@@ -46,7 +46,8 @@ interface WireChangePage {
 
 const decodeEntries = <T>(items: WireEntry[], codec: Codec<T>, explain?: Explain) =>
   items.map(({ key, key_b64, etag, values, context }) => {
-    const entry = decodeEntry(key_b64 ?? encodeKey(required('key', key)), { siblings: values ?? [], etag }, codec);
+    const name = key_b64 ? decodeKey(key_b64) : required('key', key);
+    const entry = toEntry(name, { siblings: values ?? [], etag }, codec);
     return new Entry(entry.key, entry.siblings, entry.etag, context, explain, entry.hasConcurrentDelete);
   });
 

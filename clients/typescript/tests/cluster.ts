@@ -113,7 +113,7 @@ export class Cluster {
       const probe = new Client(endpoint, { maxAttempts: 1 }).bucket('probe');
       await until(() => {
         this.checkRunning();
-        return probe.put(randomUUID(), new Uint8Array(), { w: 3, blind: true }).catch(() => undefined);
+        return probe.put(randomUUID(), new Uint8Array(), { w: this.ports.length, blind: true }).catch(() => undefined);
       });
     }
   }

@@ -11,6 +11,9 @@ import { intercept } from './fixtures.js';
 // Node.js reads NODE_EXTRA_CA_CERTS only when it starts, so each request needs a process.
 const PUT = `
   import { Client, text } from '${import.meta.resolve('quorate')}';
+  import dns from 'node:dns';
+  const { lookup } = dns;
+  dns.lookup = (_, ...rest) => lookup('127.0.0.1', ...rest);
   const [endpoint, bucket, token] = process.argv.slice(1);
   const client = new Client(endpoint, { token, timeoutMs: 30_000, maxAttempts: 1 });
   console.log(await client.bucket(bucket, text).put('ada', 'tea').then(() => 'stored', String));
@@ -37,14 +40,19 @@ test('a client needs the CA and a token with the right', async () => {
   cluster.start(0);
 
   const trusting = { NODE_EXTRA_CA_CERTS: join(cluster.directory, 'certs/ca.crt') };
+  let host = '127.0.0.1';
   const put = async (env: NodeJS.ProcessEnv, ...words: string[]) => {
     cluster.checkRunning();
-    const command = ['--input-type=module', '--eval', PUT, `https://127.0.0.1:${cluster.ports[0]}`, ...words];
+    const command = ['--input-type=module', '--eval', PUT, `https://${host}:${cluster.ports[0]}`, ...words];
     return (await run(process.execPath, command, { env })).stdout;
   };
   await until(async () => (await put(trusting, 'carts', token)) === 'stored\n');
   assert.match(await put({}, 'carts', token), /^NotAppliedError: unreachable: .*certificate/);
   assert.match(await put(trusting, 'carts'), /^NotAppliedError: unauthorized/);
   assert.match(await put(trusting, 'orders', token), /^NotAppliedError: forbidden/);
+  host = 'n1';
+  assert.equal(await put(trusting, 'carts', token), 'stored\n');
+  host = 'other.test';
+  assert.match(await put(trusting, 'carts', token), /^NotAppliedError: unreachable: .*altnames/);
   await cluster.kill(0);
 });
