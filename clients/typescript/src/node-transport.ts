@@ -123,9 +123,12 @@ class NodeTransport implements Transport {
         resolve({ cause, maybeSent: state !== 'unsent', wasStale });
         state = 'ended';
         dialling?.abort();
-        abandon(request);
+        request.destroy();
       };
-      cancellation.onCancel = () => fail(CANCELLED.cause);
+      cancellation.onCancel = () => {
+        if (state !== 'ended') reset(request);
+        fail(CANCELLED.cause);
+      };
       request.on('error', ({ code, message }: NodeJS.ErrnoException) => {
         const wasClosed = code === 'ECONNRESET' || code === 'EPIPE';
         const wasStale = wasClosed && request.reusedSocket && (state === 'unsent' || state === 'sent');
@@ -159,7 +162,7 @@ class NodeTransport implements Transport {
           state = 'ended';
           if (connection) connection.idleSince = performance.now();
           // A node refuses a body that is too large without reading it.
-          if (!request.writableFinished) abandon(request);
+          if (!request.writableFinished) request.destroy();
           resolve(received);
         });
       });
@@ -200,9 +203,12 @@ class NodeTransport implements Transport {
   }
 }
 
-/** Ends a request. A reset discards the unsent bytes, which the kernel would still deliver after an ordinary close. */
-function abandon(request: ClientRequest): void {
-  const tcp = request.socket && connections.get(request.socket)?.tcp;
-  if (tcp && request.socket?.writable) tcp.resetAndDestroy();
-  request.destroy();
+/**
+ * Discards a request's unsent bytes, which the kernel would still deliver after an ordinary close.
+ *
+ * Never call it from an event of the request. After it a TLS socket closes synchronously, and Node.js would then free
+ * the HTTP parser twice.
+ */
+function reset({ socket }: ClientRequest): void {
+  if (socket?.writable) connections.get(socket)?.tcp.resetAndDestroy();
 }

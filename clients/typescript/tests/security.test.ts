@@ -19,6 +19,35 @@ const PUT = `
   console.log(await client.bucket(bucket, text).put('ada', 'tea').then(() => 'stored', String));
 `;
 
+const RECONNECT = `
+  import { once } from 'node:events';
+  import { readFileSync } from 'node:fs';
+  import { createServer } from 'node:https';
+  import { Client, text } from '${import.meta.resolve('quorate')}';
+  const stop = new AbortController();
+  const identity = { cert: readFileSync('certs/n1.crt'), key: readFileSync('certs/n1.key') };
+  const server = createServer(identity, ({ method, socket }, response) => {
+    if (method === 'PUT') return response.writeHead(204, { 'quorate-floor': 'f' }).end();
+    socket.on('error', ({ code }) => console.log(code)).on('close', () => server.close());
+    stop.abort();
+  });
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  const client = new Client('https://127.0.0.1:' + server.address().port, { timeoutMs: 60_000, maxAttempts: 1 });
+  for (let round = 0; round < 5; round++) {
+    server.closeIdleConnections();
+    await client.bucket('b', text).put('k', '', { blind: true });
+  }
+  await client.bucket('b').get('k', { signal: stop.signal }).catch(({ name }) => console.log(name));
+`;
+
+test('a TLS connection is replaced after an idle close, and reset after an abort', async () => {
+  const cluster = await Cluster.create(1);
+  await cluster.quorate('credentials', 'n1', '--dir=certs');
+  const options = { cwd: cluster.directory, env: { NODE_EXTRA_CA_CERTS: 'certs/ca.crt' }, timeout: 120_000 };
+  const { stdout } = await run(process.execPath, ['--input-type=module', '--eval', RECONNECT], options);
+  assert.equal(stdout, 'AbortError\nECONNRESET\n');
+});
+
 test('a printed lock does not show the token', async () => {
   const { client } = intercept(({ forward }) => forward(), { token: 'secret' });
   const lock = await client.bucket('atomic').lock('printed', { ttlMs: 60_000 });
