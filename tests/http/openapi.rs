@@ -233,10 +233,10 @@ async fn every_openapi_example_succeeds() {
             let refused = REFUSED.iter().find(|(refused, _)| *refused == id);
             let answer = loop {
                 let answer = raw_http::send(address, &verb, &target, &headers, body.as_bytes()).await;
-                // Retry while the previous layout change is still in progress.
+                // Retry while the previous layout change or snapshot is still in progress.
                 let is_early = match answer.status {
                     409 => refused.is_none() && answer.problem() == "layout_refused",
-                    status => status == 503 && id == "readyz",
+                    status => status == 503 && ["readyz", "beginSnapshot"].contains(&id),
                 };
                 if !is_early {
                     break answer;
