@@ -15,7 +15,7 @@ use crate::protocol::ring::Index;
 use crate::protocol::types::Bucket;
 
 /// The management of secondary indexes, from [`Kv::as_indexes`](super::Kv::as_indexes). A query is a listing; see
-/// [`ListRange::with_index`].
+/// [`ListRange::with_index`](super::ListRange::with_index).
 pub trait IndexKv: Send + Sync {
     /// Creates an index, and returns before it is built. Returns `false` if the same index exists already, and fails if
     /// another one has its name.
