@@ -208,9 +208,10 @@ async fn every_openapi_example_succeeds() {
             ["put", "patch", "post", "get", "head", "delete"].iter().position(|candidate| *candidate == method)
         };
         all.sort_by_key(|(template, method, _)| {
-            // Deleting a bucket drops its indexes.
+            // Deleting a bucket drops its indexes, and recording a restore outdates a layout's plan.
             let deletes_bucket = *template == "/v1/buckets/{bucket}" && *method == "delete";
-            (template.ends_with("/purge") || *template == "/admin/drain", rank(method), deletes_bucket, template.len())
+            let is_late = deletes_bucket || *template == "/admin/backups/restores";
+            (template.ends_with("/purge") || *template == "/admin/drain", rank(method), is_late, template.len())
         });
         let mut known = BTreeMap::<String, LinkedInputs>::new();
         for (template, method, operation) in all {
