@@ -27,7 +27,7 @@ use crate::protocol::types::{Bucket, TimeLimit};
 
 const SETTINGS_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What the node has established about one attempt of a write.
+/// The deadline, retry information and bucket rules of one attempt of a write.
 #[derive(Clone, Copy)]
 pub(super) struct Attempt {
     pub(super) time: TimeLimit,
@@ -47,7 +47,7 @@ enum Service {
     Cache(Arc<CacheBucket>),
 }
 
-/// What a write needs of the key's current state.
+/// The kinds of write, by their dependence on the key's current value.
 enum Mutation {
     /// A put or a delete, which needs nothing.
     Replace,
@@ -111,7 +111,7 @@ impl Requests {
                 break fenced.into();
             }
 
-            // Only a bucket that nobody has created can get another service, so only its writes are copied.
+            // Keep a copy for a retry only if the bucket is unconfigured, because its creation can change its service.
             let unconfigured_in =
                 self.node.layout_manager.newest().filter(|layout| !layout.settings(bucket).is_configured());
             let spare = unconfigured_in.map(|layout| (layout, request.clone()));
