@@ -30,6 +30,7 @@ use crate::kv::admin::{
 use crate::kv::cache::{Lease, LeaseUpdate, OnMiss};
 use crate::kv::transaction::{TransactionAnswer, TransactionRequest};
 use crate::kv::wire::date;
+use crate::kv::wire::flags::flags_of;
 use crate::kv::{BucketChange, Confirmation, KeyPage, Patch};
 use crate::kv::{
     BucketDefaults, ChangeOptions, ChangePage, Condition, Error, ErrorCode, IndexKv, Kv, ListOptions, Outcome,
@@ -536,21 +537,9 @@ impl Client {
     async fn write(&self, request: WriteRequest) -> Result<WriteAnswer, Error> {
         request.check_fields()?;
         let returns_value = request.returns_value();
-        let WriteRequest {
-            id,
-            value,
-            mut options,
-            expires_at,
-            condition,
-            patch,
-            retry_age,
-            ignores_limits,
-            requires_cache,
-            keep_ttl,
-            lookup,
-            inherits_expiry,
-            overwrites,
-        } = request;
+        let flags: Vec<_> = flags_of(&request).collect();
+        let WriteRequest { id, value, mut options, expires_at, condition, patch, retry_age, lookup, .. } = request;
+        let WriteRequest { requires_cache, inherits_expiry, .. } = request;
         let method = match (&value, &patch) {
             (_, Some(_)) => Method::PATCH,
             (Some(_), None) => Method::PUT,
@@ -569,22 +558,14 @@ impl Client {
         if let Some(at) = expires_at {
             request.param("expires_at", date::rfc3339(at));
         }
-        if ignores_limits {
-            request.param("ignore_limits", "true".to_owned());
+        for name in flags {
+            request.param(name, "true");
         }
         if inherits_expiry {
             let (name, value) = crate::kv::wire::INHERIT;
             request.header(name, value);
         }
-        if keep_ttl {
-            request.param("keep_ttl", "true");
-        }
-        if overwrites {
-            request.param("overwrite", "true");
-        }
-        if lookup == AttemptLookup::Never {
-            request.param("one_round_trip", "true");
-        } else if has_new_key || lookup == AttemptLookup::UnlessMerged {
+        if lookup == AttemptLookup::UnlessMerged || has_new_key && lookup != AttemptLookup::Never {
             request.mark_first_attempt();
         }
         if requires_cache {
@@ -597,8 +578,7 @@ impl Client {
             Some(Condition::Version(version)) => request.header("if-match", format!("\"{version}\"")),
         }
         match patch {
-            None => {}
-            Some(Patch::Touch) => request.param("touch", "true"),
+            None | Some(Patch::Touch) => {}
             Some(patch) => request.json(serde_json::to_vec(&crate::kv::Update::from(patch)).unwrap_or_default()),
         }
 

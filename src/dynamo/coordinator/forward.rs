@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
+use super::forward_codec::{counts_from_wire, decode_write_result, encode_write, explain_of};
 use super::object_route::ObjectRoute;
 use super::operation::{CoordinatedRead, CoordinatedWrite, QuorumRead, QuorumWrite, ReadRequirements};
 use super::replies::{is_layout_mismatch, may_succeed_elsewhere, not_applied_error};
@@ -20,15 +21,14 @@ use super::state::Coordinator;
 use super::withdrawal::is_withdrawn;
 use crate::dynamo::peers::{Rank, Silence};
 use crate::dynamo::replica::ReplicaError;
-use crate::kv::{Counted, Error, ErrorCode, Outcome, RepairMode};
-use crate::platform::transport::messages::{self, ForwardedRead, ForwardedWrite, RefusalCode, Superseding};
+use crate::kv::{Error, ErrorCode, Outcome, RepairMode};
+use crate::platform::transport::messages::{self, ForwardedRead, RefusalCode};
 use crate::platform::transport::{CallError, RpcError};
-use crate::protocol::causality::{Supersedes, decode_object, decode_vector, digest_of_record, encode_vector};
+use crate::protocol::causality::{decode_object, digest_of_record, encode_vector};
 use crate::protocol::gc::Epoch;
 use crate::protocol::membership::proximity::Distance;
-use crate::protocol::quorum::{Explain, Level};
-use crate::protocol::types::retry::FirstAttempt;
-use crate::protocol::types::{Digest, StoreId, Wall};
+use crate::protocol::quorum::Level;
+use crate::protocol::types::StoreId;
 
 /// Longest wait for the layouts of an owner that has refused a forwarded request.
 const LAYOUT_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -192,7 +192,7 @@ impl Coordinator {
             }
 
             self.inner.metrics.quorum.handovers.inc();
-            let message = forwarded_write_message(located, write);
+            let message = encode_write(located, write);
             let budget = self.time_left(write.deadline());
             match peers.call_in(host, message, located.version(), Vec::new(), budget).await {
                 Ok(Ok(done)) => {
@@ -271,60 +271,6 @@ impl Coordinator {
     }
 }
 
-fn forwarded_write_message(located: &ObjectRoute, write: &QuorumWrite) -> ForwardedWrite {
-    let (supersedes, context) = match &write.supersedes {
-        Supersedes::Tombstones => (Superseding::Tombstones, Bytes::new()),
-        Supersedes::Seen => (Superseding::Seen, Bytes::new()),
-        Supersedes::Covered(context) => (Superseding::Covered, encode_vector(context)),
-    };
-
-    ForwardedWrite {
-        target: located.target(),
-        level: write.w.to_string(),
-        durable: write.durable,
-        payload: messages::Payload {
-            value: write.payload.value.clone(),
-            content_type: write.payload.content_type.clone(),
-            meta: write.payload.meta.clone(),
-            written_at_ms: write.payload.written_at.0,
-            ttl_ms: write.ttl.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
-        },
-        supersedes: supersedes.into(),
-        context,
-        request_id: write.request.map(|(id, _)| Bytes::copy_from_slice(&id.0)),
-        fingerprint: write.request.map(|(_, fingerprint)| Bytes::copy_from_slice(&fingerprint.0)),
-        return_body: write.return_body,
-        explain: write.explain,
-        max_siblings: write.max_siblings,
-        max_object: write.max_object,
-        sloppy: write.sloppy,
-        // A floor from an older bucket generation is always met.
-        floor: write
-            .floor
-            .as_ref()
-            .filter(|floor| floor.generation == located.generation)
-            .map(|f| encode_vector(&f.seen)),
-        expires_at_ms: write.payload.expires_at.map(|at| at.0),
-        first_attempt_ms: write.first_attempt.map(|FirstAttempt(at)| at.0),
-        lookup: write.lookup.into(),
-        expiry: write.expiry.into(),
-    }
-}
-
-pub(crate) fn counts_from_wire(counted: &messages::QuorumCounts) -> Counted {
-    Counted {
-        answered: counted.answered,
-        needed: counted.needed,
-        n: counted.n,
-        layout: counted.layout,
-        sloppy: counted.sloppy,
-    }
-}
-
-pub(crate) fn explain_of(json: &Bytes) -> Option<Explain> {
-    serde_json::from_slice(json).ok()
-}
-
 fn decode_read_result(done: messages::ReadDone, generation: u64) -> Result<CoordinatedRead, Error> {
     let digest = done.record.as_deref().map(digest_of_record);
     let object = done.record.map(decode_object).transpose().map_err(|_| malformed_reply_error(Outcome::Unknown))?;
@@ -339,22 +285,6 @@ fn decode_read_result(done: messages::ReadDone, generation: u64) -> Result<Coord
         epoch,
         generation,
         counted,
-        explain: explain_of(&done.explain),
-    })
-}
-
-fn decode_write_result(done: &messages::WriteDone, generation: u64, return_body: bool) -> Option<CoordinatedWrite> {
-    let object = done.record.clone().map(decode_object).transpose().ok()?;
-    Some(CoordinatedWrite {
-        context: decode_vector(&done.context).ok()?,
-        generation,
-        object: if return_body { object } else { None },
-        digest: Digest::from_slice(&done.digest)?,
-        siblings: done.siblings,
-        alone: done.alone,
-        expires_at: done.expires_at_ms.map(Wall),
-        replayed: done.replayed,
-        counted: counts_from_wire(&done.counted),
         explain: explain_of(&done.explain),
     })
 }

@@ -3,26 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-
+use super::forward_codec::{counted_message, decode_floor, decode_write, encode_write_result, explain_json};
 use super::object_route::ObjectRoute;
-use super::operation::{CoordinatedWrite, QuorumRead, QuorumWrite, SessionFloor};
+use super::operation::{QuorumRead, QuorumWrite};
 use super::state::Coordinator;
 use crate::dynamo::cluster::LayoutSnapshot;
 use crate::dynamo::peers::Caller;
 use crate::dynamo::replica::ReplicaError;
-use crate::kv::{Counted, Error, ErrorCode, ErrorReason, Outcome, RepairMode};
+use crate::kv::{Error, ErrorCode, ErrorReason, Outcome, RepairMode};
 use crate::platform::env::Bug;
 use crate::platform::transport::messages::{
-    self, Failed, ForwardedRead, ForwardedWrite, QuorumCounts, ReadDone, RefusalCode, RefusalReply, Superseding,
-    Target, WriteDone,
+    Failed, ForwardedRead, ForwardedWrite, ReadDone, RefusalCode, RefusalReply, Target, WriteDone,
 };
-use crate::protocol::causality::{
-    Fingerprint, Payload, RequestId, Supersedes, decode_vector, encode_object, encode_vector,
-};
-use crate::protocol::quorum::{Explain, Level};
+use crate::protocol::causality::encode_object;
+use crate::protocol::quorum::Level;
+use crate::protocol::types::StoreId;
 use crate::protocol::types::retry::FirstAttempt;
-use crate::protocol::types::{StoreId, TraceId, Wall};
 
 const CHANGED_REGION: &str = "the coordinator has moved to another region";
 
@@ -127,7 +123,8 @@ impl Coordinator {
         let (sender, budget, trace) = (Sender::of(&caller), caller.budget, caller.trace);
 
         let target = message.target.clone();
-        let mut write = self.decode_write(sender, message, budget, trace)?;
+        let w = sender.parse_level(&self, &message.level)?;
+        let mut write = QuorumWrite { trace, ..decode_write(message, w, self.inner.env.time_limit(budget))? };
 
         // Register as in flight before reading the layouts; see `InFlightOps`.
         let guard = self.inner.layout_manager.in_flight().take();
@@ -158,63 +155,18 @@ impl Coordinator {
 
         let delayed_since = self.delayed_since(&write);
         write.first_attempt = write.first_attempt.or(delayed_since);
-        let w = write.w;
         Ok(match self.coordinate_write(located, write, (Arc::clone(&admitted), guard)).await {
             Ok(_) if sender.has_lost_coordinator(&self, w) => {
                 let detail = format!("{CHANGED_REGION}; the write may still have been applied");
                 client_error_reply(&Error::new(ErrorCode::ReplicasFailed, Outcome::Unknown, detail))
             }
-            Ok(wrote) => Ok(write_reply(&wrote)),
+            Ok(wrote) => Ok(encode_write_result(&wrote)),
             // If the sender still waits, the write only looks late, because the clocks differ.
             Err(error) if delayed_since.is_some() && error.reason() == Some(ErrorReason::RetryTooOld) => {
                 let detail = "by this node's clock, the request arrived after its deadline";
                 return Err(RefusalReply::new(RefusalCode::ClockDrift, detail));
             }
             Err(error) => client_error_reply(&error),
-        })
-    }
-
-    fn decode_write(
-        &self,
-        sender: Sender,
-        message: ForwardedWrite,
-        budget: Duration,
-        trace: Option<TraceId>,
-    ) -> Result<QuorumWrite, RefusalReply> {
-        let supersedes = match message.supersedes() {
-            Superseding::Tombstones => Supersedes::Tombstones,
-            Superseding::Seen => Supersedes::Seen,
-            Superseding::Covered => {
-                Supersedes::Covered(decode_vector(&message.context).map_err(RefusalReply::malformed)?)
-            }
-        };
-        let floor = decode_floor(message.floor.as_deref(), message.target.generation)?;
-        let half = |bytes: &Option<Bytes>| bytes.as_ref().map(|bytes| <[u8; 16]>::try_from(&bytes[..])).transpose();
-        let (Ok(id), Ok(fingerprint)) = (half(&message.request_id), half(&message.fingerprint)) else {
-            return Err(RefusalReply::malformed("a request ID must be 16 bytes"));
-        };
-        let w = sender.parse_level(self, &message.level)?;
-
-        let (lookup, expiry) = (message.lookup(), message.expiry());
-        let messages::Payload { value, content_type, meta, written_at_ms, ttl_ms } = message.payload;
-        let expires_at = message.expires_at_ms.map(Wall);
-        let payload = Payload { value, content_type, meta, written_at: Wall(written_at_ms), expires_at };
-        Ok(QuorumWrite {
-            ttl: ttl_ms.map(Duration::from_millis),
-            expiry,
-            supersedes,
-            floor,
-            request: id.map(RequestId).zip(fingerprint.map(Fingerprint)),
-            first_attempt: message.first_attempt_ms.map(|at| FirstAttempt(Wall(at))),
-            lookup,
-            durable: message.durable,
-            sloppy: message.sloppy,
-            max_siblings: message.max_siblings,
-            max_object: message.max_object,
-            return_body: message.return_body,
-            explain: message.explain,
-            trace,
-            ..QuorumWrite::new(payload, w, self.inner.env.time_limit(budget))
         })
     }
 
@@ -260,40 +212,6 @@ impl Coordinator {
     }
 }
 
-fn write_reply(wrote: &CoordinatedWrite) -> WriteDone {
-    WriteDone {
-        record: wrote.object.as_ref().map(encode_object),
-        digest: Bytes::copy_from_slice(&wrote.digest.0),
-        siblings: wrote.siblings,
-        alone: wrote.alone,
-        replayed: wrote.replayed,
-        counted: counted_message(wrote.counted),
-        explain: explain_json(wrote.explain.as_ref()),
-        context: encode_vector(&wrote.context),
-        expires_at_ms: wrote.expires_at.map(|at| at.0),
-    }
-}
-
 fn client_error_reply<T>(error: &Error) -> Result<T, Failed> {
     Err(Failed { error: error.to_peer_json().into() })
-}
-
-/// Decodes a forwarded operation's session floor, which belongs to the target's bucket generation.
-fn decode_floor(bytes: Option<&[u8]>, generation: u64) -> Result<Option<SessionFloor>, RefusalReply> {
-    let seen = bytes.map(decode_vector).transpose().map_err(RefusalReply::malformed)?;
-    Ok(seen.map(|seen| SessionFloor { generation, seen }))
-}
-
-pub(crate) fn counted_message(counted: Counted) -> QuorumCounts {
-    QuorumCounts {
-        answered: counted.answered,
-        needed: counted.needed,
-        n: counted.n,
-        layout: counted.layout,
-        sloppy: counted.sloppy,
-    }
-}
-
-pub(crate) fn explain_json(explain: Option<&Explain>) -> Bytes {
-    explain.and_then(|explain| serde_json::to_vec(explain).ok()).unwrap_or_default().into()
 }

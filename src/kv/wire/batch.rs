@@ -12,6 +12,7 @@ use crate::kv::admin::LevelValue;
 use crate::kv::batch::{BatchResult, MAX_BATCH_OPS, Operation};
 use crate::kv::cache::OnMiss;
 use crate::kv::wire::date;
+use crate::kv::wire::flags::WRITE_FLAGS;
 use crate::kv::wire::{
     EnvelopeSibling, MAX_IDEMPOTENCY_KEY, MAX_META, ProblemDocument, from_base64, parse_etag, to_base64,
 };
@@ -80,21 +81,10 @@ pub(crate) struct OperationDocument {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub(crate) if_none_match: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The [`WRITE_FLAGS`] that the operation names. The server parses them separately.
+    #[serde(flatten, skip_deserializing)]
     #[schemars(skip)]
-    pub(crate) ignore_limits: Option<bool>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(skip)]
-    pub(crate) keep_ttl: Option<bool>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(skip)]
-    pub(crate) touch: Option<bool>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(skip)]
-    pub(crate) one_round_trip: Option<bool>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(skip)]
-    pub(crate) overwrite: Option<bool>,
+    pub(crate) flags: BTreeMap<&'static str, bool>,
     /// The changes of a patch. The server parses their fields separately, so that no long number is rounded.
     #[serde(flatten, skip_deserializing)]
     #[schemars(skip)]
@@ -104,15 +94,12 @@ pub(crate) struct OperationDocument {
 /// Adds the fields whose schemas are not derived to the schema of an operation.
 fn describe_operation(schema: &mut schemars::Schema) {
     let Some(properties) = schema.get_mut("properties") else { return };
-    let flag = |description: &str| json!({"type": ["boolean", "null"], "description": description});
     properties["expires_at"] = json!({"type": ["string", "null"], "format": "date-time"});
     properties["if_match"] = json!({"type": ["string", "null"], "description": "An ETag, or `*` for any value."});
     properties["if_none_match"] = json!({"enum": ["*", null], "description": "Write only if the key has no value."});
-    properties["ignore_limits"] = json!({"type": ["boolean", "null"]});
-    properties["keep_ttl"] = flag("Keep the expiry of a key that has a value.");
-    properties["touch"] = flag("In a patch, change only the expiry.");
-    properties["one_round_trip"] = flag("As the parameter `one_round_trip`.");
-    properties["overwrite"] = flag("As the parameter `overwrite`.");
+    for flag in WRITE_FLAGS {
+        properties[flag.name] = json!({"type": ["boolean", "null"], "description": flag.description});
+    }
 
     let update = json!(schemars::schema_for!(Update));
     UPDATE_FIELDS.into_iter().for_each(|name| properties[name] = update["properties"][name].clone());
@@ -121,8 +108,8 @@ fn describe_operation(schema: &mut schemars::Schema) {
 /// JSON field names of an [`Update`].
 pub(crate) const UPDATE_FIELDS: [&str; 5] = ["increment", "add", "remove", "set", "clear"];
 
-/// JSON field names of an [`OperationDocument`], apart from those of its update.
-pub(crate) const OPERATION_FIELDS: [&str; 28] = [
+/// JSON field names of an [`OperationDocument`], apart from its flags and those of its update.
+pub(crate) const OPERATION_FIELDS: [&str; 23] = [
     "op",
     "bucket",
     "key",
@@ -146,11 +133,6 @@ pub(crate) const OPERATION_FIELDS: [&str; 28] = [
     "expires_at",
     "if_match",
     "if_none_match",
-    "ignore_limits",
-    "keep_ttl",
-    "touch",
-    "one_round_trip",
-    "overwrite",
 ];
 
 /// Body of a batch request.
@@ -395,38 +377,22 @@ impl OperationDocument {
     #[cfg(feature = "client")]
     pub(crate) fn of_item(item: crate::kv::batch::BatchItem) -> Result<Self, Error> {
         use crate::kv::batch::BatchItem;
-        use crate::kv::{Condition, Patch, WriteRequest};
-        use crate::protocol::types::retry::AttemptLookup;
+        use crate::kv::wire::flags::flags_of;
+        use crate::kv::{Condition, WriteRequest};
 
-        let WriteRequest {
-            id,
-            value,
-            options,
-            expires_at,
-            condition,
-            patch,
-            retry_age: _,
-            ignores_limits,
-            requires_cache: _,
-            inherits_expiry: _,
-            keep_ttl,
-            lookup,
-            overwrites,
-        } = match item {
+        let request = match item {
             BatchItem::Read(id, options) => return Self::of(Operation::Get(id, options)),
             BatchItem::Write(request) => request,
         };
+        let flags = flags_of(&request).map(|name| (name, true)).collect();
+        let WriteRequest { id, value, options, expires_at, condition, patch, .. } = request;
 
         let mut document = Self::of(match value {
             Some(value) => Operation::Put(id, value, options),
             None => Operation::Delete(id, options),
         })?;
         document.expires_at = expires_at.map(date::rfc3339);
-        document.ignore_limits = ignores_limits.then_some(true);
-        document.keep_ttl = keep_ttl.then_some(true);
-        document.touch = (patch == Some(Patch::Touch)).then_some(true);
-        document.one_round_trip = (lookup == AttemptLookup::Never).then_some(true);
-        document.overwrite = overwrites.then_some(true);
+        document.flags = flags;
 
         match condition {
             None => {}

@@ -25,6 +25,7 @@ pub(crate) mod changes;
 pub mod date;
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) mod elements;
+pub(crate) mod flags;
 #[cfg(any(feature = "http", feature = "client"))]
 pub(crate) mod meta;
 pub(crate) mod range;

@@ -157,7 +157,7 @@ impl CacheRequests {
         attempt: Attempt,
     ) -> Result<WriteAnswer, Error> {
         let is_delete = request.is_delete();
-        let WriteRequest { ref id, value, expires_at, options, patch, keep_ttl, lookup, inherits_expiry, .. } = request;
+        let WriteRequest { ref id, expires_at, options, inherits_expiry, .. } = request;
         let (stored, w) = self.backing_request(bucket, id, options.w)?;
 
         // A write to a cache replaces the value.
@@ -180,15 +180,8 @@ impl CacheRequests {
             options.floor = self.floor_with_context(&stored, &options)?;
         }
 
-        let write = WriteRequest {
-            expires_at,
-            options,
-            patch,
-            keep_ttl,
-            lookup,
-            inherits_expiry,
-            ..WriteRequest::new(stored, value)
-        };
+        // The right to manage a cache does not lift the limits of its store.
+        let write = WriteRequest { id: stored, options, inherits_expiry, ignores_limits: false, ..request };
         self.write_and_invalidate(write, Attempt { rules, ..attempt }, Some(bucket)).await
     }
 

@@ -37,9 +37,8 @@ impl StoreRequests {
         let plan = QuorumWrite {
             ttl: if request.expires_at.is_none() { options.ttl.within(rules.ttl) } else { None },
             request: request.update_request(context.as_ref().map(|(_, context)| context)),
-            lookup: request.lookup,
             return_body: true,
-            ..quorum_write(&keys, id, payload, expiry, options, &attempt)?
+            ..quorum_write(&keys, &request, payload, expiry, &attempt)?
         };
 
         let write = |plan| self.node.coordinator.admit_write(id, plan);

@@ -9,8 +9,7 @@ use crate::kv::expiry::{StoredExpiry, mark_request};
 use crate::kv::mergeable::tokens_of;
 use crate::kv::{
     ContextToken, ETag, Error, ErrorCode, FloorToken, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer,
-    WriteOptions, WriteRequest, check_write, expired, open_context, open_floor, payload_of, request_of,
-    requested_lifetime, views,
+    WriteRequest, check_write, expired, open_context, open_floor, payload_of, request_of, requested_lifetime, views,
 };
 use crate::node::buckets::catalog::Catalog;
 use crate::node::state::NodeState;
@@ -83,7 +82,7 @@ impl StoreRequests {
     /// Turns a put or delete into a [`QuorumWrite`], has the coordinator write it, and signs the new context.
     pub(super) async fn write_and_sign(
         &self,
-        request: WriteRequest,
+        mut request: WriteRequest,
         attempt: Attempt,
         via: Via,
     ) -> Result<WriteAnswer, Error> {
@@ -96,8 +95,8 @@ impl StoreRequests {
         let now = self.node.peers.clock().now().estimate();
         let StoredExpiry { change: expiry, ttl, at } = request.expiry_in_store(rules.ttl, now);
         // A touch is validated and routed like a put.
-        let value = if request.is_touch() { Some(Value::default()) } else { request.value };
-        let WriteRequest { ref id, expires_at, ref options, lookup, .. } = request;
+        let value = if request.is_touch() { Some(Value::default()) } else { request.value.take() };
+        let WriteRequest { ref id, expires_at, ref options, .. } = request;
 
         let keys = self.node.ensure_serving()?;
         check_write(value.as_ref(), options, rules.max_value)?;
@@ -106,7 +105,7 @@ impl StoreRequests {
         let context = options.context.as_ref().map(|token| open_context(&keys, id, token)).transpose()?;
         let (shown_under, context) = context.unzip();
         let lifetime = requested_lifetime(options.ttl, expires_at);
-        let request = options
+        let identity = options
             .idempotency_key
             .as_ref()
             .map(|key| mark_request(request_of(key, id, value.as_ref(), lifetime, context.as_ref()), expiry));
@@ -119,14 +118,8 @@ impl StoreRequests {
 
         let mut payload = Payload { expires_at: at, ..payload_of(value, now) };
         payload.set_overwrite_mark(via == Via::Cache(BucketKind::Siblings) && options.context.is_none());
-        let write = QuorumWrite {
-            ttl,
-            supersedes,
-            shown_under,
-            request,
-            lookup,
-            ..quorum_write(&keys, id, payload, expiry, options, &attempt)?
-        };
+        let write = quorum_write(&keys, &request, payload, expiry, &attempt)?;
+        let write = QuorumWrite { ttl, supersedes, shown_under, request: identity, ..write };
 
         // The response must show the new value, even if that expires while the write is in flight.
         let began = self.node.peers.clock().now().earliest();
@@ -176,15 +169,16 @@ impl StoreRequests {
     }
 }
 
-/// Creates a write with the client's level, floor and response options, and the bucket's limits.
+/// Creates a write with the options that every kind of bucket treats alike, and the bucket's limits.
 pub(super) fn quorum_write(
     keys: &TokenKeys,
-    id: &ObjectId,
+    request: &WriteRequest,
     payload: Payload,
     expiry: ExpiryChange,
-    options: &WriteOptions,
     attempt: &Attempt,
 ) -> Result<QuorumWrite, Error> {
+    let WriteRequest { id, options, .. } = request;
+
     // Fallbacks cannot count if the write needs the stored expiry. Otherwise, at level `any`, a hint alone is enough.
     let (w, sloppy) = match (options.w, expiry) {
         (w, _) if expiry == ExpiryChange::Replace || expiry.is_inherited() => (w, options.sloppy || w == Level::Any),
@@ -198,6 +192,7 @@ pub(super) fn quorum_write(
         durable: options.durable,
         sloppy,
         first_attempt: attempt.first,
+        lookup: request.lookup,
         max_siblings: attempt.rules.max_siblings,
         max_object: attempt.rules.max_object,
         return_body: options.return_body,

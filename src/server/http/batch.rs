@@ -28,7 +28,8 @@ use crate::kv::batch::{BatchItem, BatchResult, MAX_BATCH_BYTES, MAX_BATCH_OPS, c
 use crate::kv::wire::batch::{
     BatchDefaults, OPERATION_FIELDS, OperationDocument, ResultDocument, UPDATE_FIELDS, derive_idempotency_key,
 };
-use crate::kv::{Error, ErrorCode, Lifetime, Patch, ReadAnswer, SiblingView, Update, WriteRequest, wire};
+use crate::kv::wire::flags::WRITE_FLAGS;
+use crate::kv::{Error, ErrorCode, Lifetime, ReadAnswer, SiblingView, Update, WriteRequest, wire};
 use crate::platform::request::{Report, Timeline};
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::collect::CollectMap as _;
@@ -61,7 +62,7 @@ pub(super) async fn handle_batch(call: Call<'_>) -> Result<Reply, Problem> {
     // The reservation now stands for the parsed operations.
     drop(bytes);
     let retry_age = retry_age.map(|age| age.saturating_add(api.env.clock.now().since(begun.at)));
-    let attempt = Attempt { key: key.as_deref(), retry_age, lookup: params::attempt_lookup(&parts.headers, None)? };
+    let attempt = Attempt { key: key.as_deref(), retry_age, lookup: params::attempt_lookup(&parts.headers)? };
     let results =
         run_operations(api, caller, &query, documents, attempt, begun.trace(&parts.headers), as_envelope).await?;
     let results = results.into_iter().map(|(mut body, report)| {
@@ -92,9 +93,11 @@ fn parse_operations(body: &[u8], caller: &Caller<'_>) -> Result<Vec<OperationDoc
         let is_denied =
             fields.others.get("bucket").and_then(Json::as_str).is_some_and(|bucket| !caller.can_see(bucket));
         let update = fields.update(is_denied).map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
-        let members = fields.others;
+        let mut members = fields.others;
+        let flags = take_flags(&mut members).map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
         if let Some(unknown) = members.keys().find(|name| !OPERATION_FIELDS.contains(&name.as_str())) {
-            let known = [&OPERATION_FIELDS[..], &UPDATE_FIELDS].concat();
+            let flags = WRITE_FLAGS.iter().map(|flag| flag.name);
+            let known: Vec<_> = OPERATION_FIELDS.into_iter().chain(flags).chain(UPDATE_FIELDS).collect();
             let advice = fields::advice_for_foreign_name(unknown, &known)
                 .or_else(|| {
                     closest(unknown, known.iter().copied()).map(|suggestion| format!("did you mean {suggestion}?"))
@@ -104,13 +107,23 @@ fn parse_operations(body: &[u8], caller: &Caller<'_>) -> Result<Vec<OperationDoc
         }
         let document = serde_path_to_error::deserialize(Json::Object(members))
             .map_err(|invalid| bad(format!("ops[{at}]: {invalid}")))?;
-        Ok(OperationDocument { update, ..document })
+        Ok(OperationDocument { flags, update, ..document })
     };
     let mut documents = Vec::with_capacity(count);
     for operation in operations.into_iter().enumerate() {
         documents.push(read(operation)?);
     }
     Ok(documents)
+}
+
+/// Removes the flags from an operation's fields, and returns those that are not null.
+fn take_flags(members: &mut serde_json::Map<String, Json>) -> Result<BTreeMap<&'static str, bool>, String> {
+    let mut flags = BTreeMap::new();
+    for name in WRITE_FLAGS.iter().map(|flag| flag.name) {
+        let value = Option::<bool>::deserialize(members.remove(name).unwrap_or_default());
+        flags.extend(value.map_err(|invalid| format!("{name}: {invalid}"))?.map(|value| (name, value)));
+    }
+    Ok(flags)
 }
 
 /// The fields of an operation. Those of an update stay as written, because [`Json`] would round a long number.
@@ -306,21 +319,19 @@ fn operation(
     let bucket = document.id()?.bucket;
     let limits = if document.op == "get" { cache::read_limits(api, &bucket) } else { api.limits_of(&bucket) };
     let default = BatchDefaults { trace, ..query.batch_options(&limits)? };
-    let OperationDocument { ignore_limits, keep_ttl, one_round_trip, overwrite, .. } = document;
+    let flags = std::mem::take(&mut document.flags);
     let expires_at = document.expires_at.take();
     let if_match = document.if_match.take();
     let if_none_match = document.if_none_match.take();
     let update = document.update.take();
 
-    let is_touch = document.touch == Some(true);
+    let is_touch = flags.get("touch") == Some(&true);
     if is_touch && (document.op != "patch" || update.as_ref().is_some_and(|update| *update != Update::new())) {
         return Err(Problem::bad_parameter("touch applies only to a patch that changes nothing else"));
     }
 
     let mut item = match update {
-        _ if is_touch => {
-            BatchItem::Write(WriteRequest { patch: Some(Patch::Touch), ..document.patch(Update::new(), &default)? })
-        }
+        _ if is_touch => BatchItem::Write(document.patch(Update::new(), &default)?),
         Some(update) => BatchItem::Write(document.patch(update, &default)?),
         None => document.operation(&default)?.into(),
     };
@@ -331,13 +342,17 @@ fn operation(
         BatchItem::Read(..) if condition.is_some() => {
             return Err(Problem::bad_parameter("if_match and if_none_match do not apply to a get; remove them"));
         }
-        BatchItem::Read(..) if keep_ttl.is_some() || one_round_trip.is_some() || overwrite.is_some() => {
-            let detail = "keep_ttl, one_round_trip and overwrite do not apply to a get; remove them";
-            return Err(Problem::bad_parameter(detail));
+        BatchItem::Read(..) => {
+            if let Some((name, _)) = flags.iter().find(|(_, is_set)| **is_set) {
+                return Err(Problem::bad_parameter(format!("{name} does not apply to a get; remove it")));
+            }
         }
-        BatchItem::Read(..) => {}
         BatchItem::Write(request) => {
-            request.ignores_limits = ignore_limits.unwrap_or(false);
+            request.lookup = attempt.lookup;
+            for flag in WRITE_FLAGS.iter().filter(|flag| flags.get(flag.name) == Some(&true)) {
+                (flag.set)(request);
+            }
+
             if !request.ignores_limits
                 && let Some(value) = &request.value
             {
@@ -350,9 +365,6 @@ fn operation(
                 request.options.idempotency_key = attempt.key.map(|key| derive_idempotency_key(key, index));
             }
             request.retry_age = attempt.retry_age;
-            request.lookup = if one_round_trip == Some(true) { AttemptLookup::Never } else { attempt.lookup };
-            request.keep_ttl = keep_ttl.unwrap_or(false);
-            request.overwrites = overwrite.unwrap_or(false);
             request.expires_at = expires_at;
             request.condition = condition;
         }

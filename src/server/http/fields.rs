@@ -1,9 +1,12 @@
 //! Definitions of all query parameters and headers. The server accepts only the parameters listed here, and the OpenAPI
 //! document and API reference are generated from the same definitions.
 
+use std::sync::LazyLock;
+
 use serde_json::{Value, json};
 
 use crate::kv::admin::backups::MAX_READ_BYTES;
+use crate::kv::wire::flags::{WRITE_FLAGS, WriteMethod};
 use crate::protocol::types::parse::{one_of, same_word};
 
 /// Name, description and value format of a query parameter or header.
@@ -42,8 +45,15 @@ const LEVEL: ValueFormat =
 const WRITE_LEVEL: ValueFormat =
     ValueFormat::Pattern("^([1-9][0-9]?|one|two|three|quorum|all|local_one|local_quorum|each_quorum|any)$");
 
-/// All query parameters.
-pub(super) const PARAMETERS: &[FieldSpec] = &[
+/// Returns all query parameters.
+pub(super) fn parameters() -> impl Iterator<Item = &'static FieldSpec> {
+    static FLAGS: LazyLock<Vec<FieldSpec>> =
+        LazyLock::new(|| WRITE_FLAGS.iter().map(|flag| field(flag.name, BOOLEAN, flag.description)).collect());
+    PARAMETERS.iter().chain(FLAGS.iter())
+}
+
+/// The query parameters apart from the flags of writes.
+const PARAMETERS: &[FieldSpec] = &[
     field("consistency", WRITE_LEVEL, "consistency level: R for a read, W for a write"),
     field("r", LEVEL, "read consistency level; overrides `consistency`"),
     field("w", WRITE_LEVEL, "write consistency level; overrides `consistency`; `any` counts hints"),
@@ -81,23 +91,6 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
         "expires_at",
         ValueFormat::Text,
         "instead of `ttl`: a fixed expiry time such as `2030-01-01T00:00:00Z`; a past time expires at once",
-    ),
-    field("keep_ttl", BOOLEAN, "keep the expiry of a key that has a value; `ttl` then applies only to a new key"),
-    field("touch", BOOLEAN, "on a PATCH without a body, change only the expiry; 404 if the key has no value"),
-    field(
-        "overwrite",
-        BOOLEAN,
-        "on a PUT without a context, replace the current values, as `blind_writes=overwrite` does; 428 under `reject`",
-    ),
-    field(
-        "one_round_trip",
-        BOOLEAN,
-        "do not read other replicas to look for another attempt, unless the write has `Quorate-Retry-Age`",
-    ),
-    field(
-        "ignore_limits",
-        BOOLEAN,
-        "let the key exceed the bucket's limits, up to those of the cluster, as an import does; needs the manage right",
     ),
     field("return", ValueFormat::OneOf(&["body"]), "return 200 with the resulting object instead of 204"),
     field(
@@ -208,32 +201,45 @@ pub(super) const PARAMETERS: &[FieldSpec] = &[
 /// Parameters of reads.
 pub(super) const READ: &[&str] =
     &["consistency", "r", "sloppy", "timeout", "explain", "key_b64", "repair", "hedge", "resolve", "wait"];
-/// Parameters of writes.
-pub(super) const WRITE: &[&str] = &[
-    "consistency",
-    "w",
-    "sloppy",
-    "timeout",
-    "explain",
-    "key_b64",
-    "durable",
-    "ttl",
-    "expires_at",
-    "return",
-    "ignore_limits",
-    "keep_ttl",
-    "one_round_trip",
-    "overwrite",
-];
-/// Parameters of patches: those of writes, with `touch` in place of the last.
-pub(super) const PATCH: &[&str] = &{
-    let mut names = ["touch"; WRITE.len()];
-    names.split_at_mut(WRITE.len() - 1).0.copy_from_slice(WRITE.split_at(WRITE.len() - 1).0);
-    names
-};
-/// Parameters of deletes: those of writes that do not describe a value.
-pub(super) const DELETE: &[&str] =
-    &["consistency", "w", "sloppy", "timeout", "explain", "key_b64", "durable", "return", "one_round_trip"];
+/// Parameters of puts.
+pub(super) const WRITE: &[&str] = const { &WriteParameters::of(WriteMethod::Put) }.names();
+/// Parameters of patches.
+pub(super) const PATCH: &[&str] = const { &WriteParameters::of(WriteMethod::Patch) }.names();
+/// Parameters of deletes.
+pub(super) const DELETE: &[&str] = const { &WriteParameters::of(WriteMethod::Delete) }.names();
+
+/// The parameters of one kind of write. The route table is a constant, so this cannot be a `Vec`.
+struct WriteParameters {
+    names: [&'static str; 32],
+    count: usize,
+}
+
+impl WriteParameters {
+    const fn of(method: WriteMethod) -> Self {
+        let mut list = Self { names: [""; 32], count: 0 };
+        list.extend(&["consistency", "w", "sloppy", "timeout", "explain", "key_b64", "durable"]);
+        list.extend(if matches!(method, WriteMethod::Delete) { &["return"] } else { &["ttl", "expires_at", "return"] });
+
+        let mut flags = WRITE_FLAGS;
+        while let [flag, rest @ ..] = flags {
+            if flag.applies_to(method) {
+                list.extend(&[flag.name]);
+            }
+            flags = rest;
+        }
+        list
+    }
+
+    const fn extend(&mut self, names: &[&'static str]) {
+        self.names.split_at_mut(self.count).1.split_at_mut(names.len()).0.copy_from_slice(names);
+        self.count += names.len();
+    }
+
+    const fn names(&self) -> &[&'static str] {
+        self.names.split_at(self.count).0
+    }
+}
+
 /// Parameters of lists.
 pub(super) const LIST: &[&str] = &[
     "prefix",
@@ -546,7 +552,7 @@ impl FieldSpec {
 
 /// Looks up a query parameter by name.
 pub(super) fn parameter(name: &str) -> Option<&'static FieldSpec> {
-    PARAMETERS.iter().find(|candidate| same_word(candidate.name, name))
+    parameters().find(|candidate| same_word(candidate.name, name))
 }
 
 /// Explains the equivalent of an option of another database, for a request with the parameters in `allowed`.

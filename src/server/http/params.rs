@@ -388,7 +388,7 @@ fn inapplicable_parameter(name: &str, allowed: &[&str]) -> Problem {
     let uses = [
         (fields::READ, "reads"),
         (fields::WRITE, "writes"),
-        (&["touch"][..], "a PATCH"),
+        (if fields::WRITE.contains(&name) { &[][..] } else { fields::PATCH }, "a PATCH"),
         (fields::LIST, "lists of stored keys"),
         (fields::CHANGES, "change feeds"),
         (&["all"][..], "lists of buckets"),
@@ -491,13 +491,9 @@ pub(super) fn has_mark(headers: &HeaderMap, (name, only): (&str, &str)) -> Resul
     }
 }
 
-/// Combines `Quorate-Attempt` with a write's `one_round_trip`.
-pub(super) fn attempt_lookup(headers: &HeaderMap, one_round_trip: Option<bool>) -> Result<AttemptLookup, Problem> {
-    Ok(match (one_round_trip, has_mark(headers, wire::ATTEMPT)?) {
-        (Some(true), _) => AttemptLookup::Never,
-        (_, true) => AttemptLookup::UnlessMerged,
-        (_, false) => AttemptLookup::Always,
-    })
+/// Parses `Quorate-Attempt`.
+pub(super) fn attempt_lookup(headers: &HeaderMap) -> Result<AttemptLookup, Problem> {
+    Ok(if has_mark(headers, wire::ATTEMPT)? { AttemptLookup::UnlessMerged } else { AttemptLookup::Always })
 }
 
 /// Rejects a value from a JSON body whose content type could not be returned as a header.
@@ -606,7 +602,7 @@ mod tests {
     #[test]
     fn every_inapplicable_parameter_gets_complete_advice() {
         for allowed in [&[][..], fields::READ, fields::LIST] {
-            for FieldSpec { name, .. } in fields::PARAMETERS.iter().filter(|field| !allowed.contains(&field.name)) {
+            for FieldSpec { name, .. } in fields::parameters().filter(|field| !allowed.contains(&field.name)) {
                 let problem = Query::of_request(Some(name), &HeaderMap::new(), allowed).err().unwrap();
                 assert!(!problem.detail().ends_with(' '), "{}", problem.detail());
             }

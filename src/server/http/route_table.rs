@@ -52,7 +52,7 @@ pub(super) struct Endpoint {
     pub(super) description: &'static str,
     /// The permission that a caller needs. Read it with [`Endpoint::requirement`].
     pub(super) requires: Requirement,
-    /// Accepted query parameters, from [`fields::PARAMETERS`](super::fields::PARAMETERS).
+    /// Accepted query parameters, from [`fields::parameters`](super::fields::parameters).
     pub(super) parameters: &'static [&'static str],
     pub(super) headers: &'static [FieldSpec],
     pub(super) body: Option<BodyFormat>,

@@ -9,8 +9,9 @@ use hyper::body::Incoming;
 use super::response::{add_value_headers, common_headers, envelope_response, insert_explain, timing, with_headers};
 use super::{ObjectResponse, accepts_envelope};
 use crate::kv::admin::LARGEST_OBJECT;
+use crate::kv::wire::flags::WRITE_FLAGS;
 use crate::kv::wire::{self, Envelope};
-use crate::kv::{Lifetime, Patch, SiblingView, WriteAnswer, WriteRequest};
+use crate::kv::{Lifetime, SiblingView, WriteAnswer, WriteRequest};
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::{Mono, ObjectId};
 use crate::server::http::access::Caller;
@@ -55,23 +56,23 @@ pub(super) async fn parse_write(
 
     let stores_value = || parts.method != Method::DELETE && !headers::has_lease(&parts.headers);
     let expires_at = query.get("expires_at").map(|text| params::expires_at(text, stores_value())).transpose()?;
-    let ignores_limits = query.flag("ignore_limits")?;
     let retry_age = params::retry_age(&parts.headers)?;
     let requires_cache = cache::requires_cache(&parts.headers)?;
-    let request = WriteRequest {
+    let mut request = WriteRequest {
         options,
         expires_at,
         condition,
         retry_age,
-        ignores_limits,
         requires_cache,
-        lookup: params::attempt_lookup(&parts.headers, query.boolean("one_round_trip")?)?,
+        lookup: params::attempt_lookup(&parts.headers)?,
         inherits_expiry: parts.method == Method::PUT && params::has_mark(&parts.headers, wire::INHERIT)?,
-        keep_ttl: query.flag("keep_ttl")?,
-        overwrites: query.flag("overwrite")?,
-        patch: query.flag("touch")?.then_some(Patch::Touch),
         ..WriteRequest::new(id, None)
     };
+    for flag in WRITE_FLAGS {
+        if query.flag(flag.name)? {
+            (flag.set)(&mut request);
+        }
+    }
 
     atomic::authorize_write(api, caller, &request)?;
     // The request does not have its patch yet, because that is in the body.
@@ -79,7 +80,7 @@ pub(super) async fn parse_write(
         caller.require(Right::Read, &request.id.bucket)?;
     }
 
-    let max_body = if ignores_limits { LARGEST_OBJECT as usize } else { limits.max_value };
+    let max_body = if request.ignores_limits { LARGEST_OBJECT as usize } else { limits.max_value };
     Ok(WriteHead { request, max_body })
 }
 
