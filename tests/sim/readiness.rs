@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate::dynamo::cluster::JoinState;
 use quorate::kv::{ReadOptions, WriteOptions};
 use quorate::platform::env::Bug;
 use quorate::sim::cluster::{Cluster, Setup};
@@ -156,6 +157,30 @@ fn rolling_restart_needs_every_rule() {
         let (seed, failure) = caught.unwrap_or_else(|| panic!("no seed fails with the bug {bug:?}"));
         eprintln!("{bug:?}: seed {seed}: {failure}");
     }
+}
+
+#[test]
+fn restarted_node_waits_for_its_first_heartbeats_before_it_refuses_a_request() {
+    let mut early_requests = 0;
+    for seed in scenario_seeds(4) {
+        early_requests += sim(seed, |time| async move {
+            let cluster = ready_cluster(time, Setup::new(seed, 3)).await;
+            put(&cluster, 0, "old").await.unwrap();
+            cluster.stop(2).await.unwrap();
+            cluster.start(2).await.unwrap();
+            let node = cluster.node(2).unwrap();
+            while node.join_state() != JoinState::Serving {
+                cluster.time().sleep(Duration::from_millis(1)).await;
+            }
+
+            let is_alone = node.status().members.iter().filter(|member| member.state == "up").count() == 1;
+            let results = tokio::join!(biased; put(&cluster, 2, "new"), check_stored(&cluster, 2, "old"));
+            assert_eq!(results, (Ok(()), Ok(())), "seed {seed}");
+            cluster.end();
+            usize::from(is_alone)
+        });
+    }
+    assert!(early_requests > 0, "no request came before the first heartbeat reply");
 }
 
 /// Peers forward writes to a restarted node before it is ready.

@@ -33,7 +33,7 @@ const GC_RETRY_DELAY: Duration = Duration::from_millis(2);
 const SEAL_NOTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
 const RETRY_CAUSES: &[Cause] =
-    &[Cause::LayoutChanged, Cause::FloorUnmet, Cause::JoinerStarting, Cause::ReplicaReturned, Cause::LayoutRefused];
+    &[Cause::LayoutChanged, Cause::FloorUnmet, Cause::MemberStarting, Cause::ReplicaReturned, Cause::LayoutRefused];
 
 impl Coordinator {
     /// Waits for a permit, and routes the read until it is answered or can no longer be retried. The result is at least

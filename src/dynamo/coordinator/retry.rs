@@ -40,7 +40,8 @@ pub(crate) enum Cause {
     /// An owner that may have the session's version did not respond, or the version is from a newer bucket generation.
     FloorUnmet,
     /// A joiner counts toward quorums once its layout is chosen, a moment before it learns of that and answers heartbeats.
-    JoinerStarting,
+    /// And a node that has just started serves before the others have answered its first heartbeats.
+    MemberStarting,
     /// The attempt spanned two steps of a rolling restart: it began while one replica was down, and then lost another
     /// (I-READY).
     ReplicaReturned,
@@ -61,6 +62,7 @@ pub(crate) struct Retries<'a> {
 
     /// The time since which a member's return calls for another attempt.
     attempted_at: Mono,
+    members_checked_at: Mono,
     unmet_floors: u32,
     refusals: u32,
     /// The node's count of layout mismatches at the start, or at the last retry for one.
@@ -70,7 +72,17 @@ pub(crate) struct Retries<'a> {
 impl<'a> Retries<'a> {
     pub(crate) fn new(coordinator: &'a Coordinator, causes: &'static [Cause], began: Mono, deadline: Mono) -> Self {
         let mismatches = coordinator.inner.layout_mismatches.load(Ordering::Relaxed);
-        Self { coordinator, causes, began, deadline, attempted_at: began, unmet_floors: 0, refusals: 0, mismatches }
+        Self {
+            coordinator,
+            causes,
+            began,
+            deadline,
+            attempted_at: began,
+            members_checked_at: began,
+            unmet_floors: 0,
+            refusals: 0,
+            mismatches,
+        }
     }
 
     /// Waits until an attempt that was `routed` in these layouts should be repeated. Returns `None` if its error is final.
@@ -118,10 +130,11 @@ impl<'a> Retries<'a> {
                 self.unmet_floors += 1;
                 deadline.pause(delay).await
             }
-            Cause::JoinerStarting => {
+            Cause::MemberStarting => {
                 lacks_replicas
                     && left > MIN_TIME_LEFT
-                    && self.has_joiner(error, now)
+                    && (self.has_joiner(error, now)
+                        || error.code == ErrorCode::QuorumUnavailable && self.was_too_early(now))
                     && deadline.pause(POLL_DELAY).await
             }
             Cause::ReplicaReturned => {
@@ -141,6 +154,14 @@ impl<'a> Retries<'a> {
             }
             Cause::DiskStalled => is_withdrawn(error) && deadline.pause(withdrawal::RETRY_DELAY).await,
         }
+    }
+
+    /// Returns whether the last attempt took a member for down before its first heartbeat had succeeded or failed.
+    fn was_too_early(&mut self, now: Mono) -> bool {
+        let up = self.coordinator.inner.peers.up();
+        let checked_at = std::mem::replace(&mut self.members_checked_at, now);
+        // The reply may have come between the attempt and this check.
+        up.unheard_since().any(|since| now.since(since) < JOIN_GRACE) || up.returned_after(checked_at).next().is_some()
     }
 
     fn has_joiner(&self, error: &Error, now: Mono) -> bool {

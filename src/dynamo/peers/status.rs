@@ -107,6 +107,11 @@ impl UpSet {
         self.peers.iter().filter(move |(_, peer)| peer.up && peer.since > time).map(|(store, _)| *store)
     }
 
+    /// Returns the time of the first heartbeat to each member for which it has neither succeeded nor failed.
+    pub(crate) fn unheard_since(&self) -> impl Iterator<Item = Mono> + '_ {
+        self.peers.values().filter(|peer| !peer.up && peer.down_cause.is_none()).map(|peer| peer.since)
+    }
+
     /// Returns whether the member is up and can coordinate writes.
     #[must_use]
     pub(crate) fn can_coordinate_writes(&self, store: StoreId) -> bool {

@@ -25,7 +25,7 @@ use crate::protocol::quorum::Level;
 use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::{Mono, ObjectId, Stamp, StoreId, Wall};
 
-const RETRY_CAUSES: &[Cause] = &[Cause::LayoutChanged, Cause::JoinerStarting, Cause::ClockStepped, Cause::DiskStalled];
+const RETRY_CAUSES: &[Cause] = &[Cause::LayoutChanged, Cause::MemberStarting, Cause::ClockStepped, Cause::DiskStalled];
 
 impl Proposer {
     pub(super) async fn route_operation(

@@ -48,7 +48,7 @@ use crate::protocol::quorum::{Level, LevelError, NoVote};
 use crate::protocol::ring::{BucketKind, Layout};
 use crate::protocol::types::{Bucket, Digest, Key, ListRange, Mono, PartitionId, StoreId, TraceId, Wall};
 
-const RETRY_CAUSES: &[Cause] = &[Cause::LayoutChanged, Cause::ReplicaReturned, Cause::JoinerStarting];
+const RETRY_CAUSES: &[Cause] = &[Cause::LayoutChanged, Cause::ReplicaReturned, Cause::MemberStarting];
 /// Maximum number of pages that a node builds at once. Each may use twice its byte limit in memory.
 const MAX_CONCURRENT_PAGES: usize = 64;
 const MAX_REPLY_KEYS: u32 = 20_000;

@@ -320,7 +320,7 @@ impl<'a> IndexRead<'a> {
             return Ok(());
         }
 
-        let mut retries = Retries::new(self.coordinator, &[Cause::JoinerStarting], self.began, self.deadline());
+        let mut retries = Retries::new(self.coordinator, &[Cause::MemberStarting], self.began, self.deadline());
         retries.wait(&error, snapshot).await.map(drop).ok_or(error)
     }
 

@@ -37,7 +37,7 @@ use crate::protocol::ring::BucketKind;
 use crate::protocol::types::{ObjectId, Wall};
 
 const RETRY_CAUSES: &[Cause] =
-    &[Cause::LayoutChanged, Cause::FloorUnmet, Cause::JoinerStarting, Cause::ClockStepped, Cause::DiskStalled];
+    &[Cause::LayoutChanged, Cause::FloorUnmet, Cause::MemberStarting, Cause::ClockStepped, Cause::DiskStalled];
 
 impl Coordinator {
     /// Waits for a permit, and routes the write until it is answered or can no longer be retried.
