@@ -209,32 +209,12 @@ pub mod cli;
 #[doc = include_str!("../docs/guides/embedding.md")]
 struct Guide;
 
-/// Runs the example in the data modelling guide as a doctest.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/data-modelling.md")]
-struct DataModellingGuide;
+/// Runs the examples in the guide to the clients as doctests.
+#[cfg(all(doctest, feature = "client"))]
+#[doc = include_str!("../docs/guides/http-clients.md")]
+struct ClientsGuide;
 
-/// Runs the example in the caching guide as a doctest.
+/// Runs the examples in the guide to expiry as doctests.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/guides/caching.md")]
-struct CachingGuide;
-
-/// Runs the example in the guide to watches and change feeds as a doctest.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/changes.md")]
-struct ChangesGuide;
-
-/// Runs the examples in the guide to linearizable buckets as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/linearizable.md")]
-struct LinearizableGuide;
-
-/// Runs the example in the guide to transactions as a doctest.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/transactions.md")]
-struct TransactionsGuide;
-
-/// Runs the example in the guide to counters, sets and maps as a doctest.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/guides/mergeable.md")]
-struct MergeableGuide;
+#[doc = include_str!("../docs/guides/expiry.md")]
+struct ExpiryGuide;

@@ -3,7 +3,7 @@
 //! The client discovers the members of its region, and sends each request to an owner of its key. It fails over to
 //! other members and to its configured endpoints when that is safe, and by default makes every write safe to retry with
 //! an idempotency key. If any attempt has an unknown outcome, so does a failed call (I-HONEST).
-//! `docs/guides/embedding.md` has the details.
+//! `docs/guides/http-clients.md` shows how to use it.
 //!
 //! Keys that are not URL-safe are sent as `key_b64`, since URL libraries collapse `.`, `..` and even `%2e%2e`.
 

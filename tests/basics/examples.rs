@@ -19,7 +19,7 @@ fn tutorial_parts() -> (String, String) {
 #[test]
 fn the_tutorials_requests_print_the_documented_output() {
     let (_dev, base) = Process::dev();
-    run_page_at("docs/tutorial.md", &tutorial_parts().1, 20, base);
+    run_page_at("docs/tutorial.md", &tutorial_parts().1, 11, base);
 }
 
 #[test]

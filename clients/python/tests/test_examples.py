@@ -13,7 +13,7 @@ from cluster import DEADLINE
 
 CHECKOUT = Path(os.environ["QUORATE_CHECKOUT"])
 EXAMPLES = CHECKOUT / "clients/python/examples"
-PAGES = ["docs/tutorial.md", "clients/python/README.md", "docs/guides/http-clients.md", "docs/guides/expiry.md"]
+PAGES = ["clients/python/README.md", "docs/guides/http-clients.md", "docs/guides/expiry.md"]
 
 
 def python(directory, *arguments):
