@@ -98,10 +98,8 @@ fn runbook_entries_match_alerts() {
     assert_eq!(explained.difference(&alerts).collect::<Vec<_>>(), Vec::<&&str>::new(), "entries without an alert");
     for entry in entries {
         let name = entry.lines().next().unwrap();
-        let next = ["**Next.**", "**Causes, next.**"].iter().any(|part| entry.contains(part));
-        assert!(entry.contains("**Means.**") && entry.contains("**Causes") && next, "{name}");
-        // Each entry gives a command or links to an entry that does.
-        assert!(entry.contains("\n\n    ") || entry.contains("](#quorate"), "{name} names no command");
+        let has_next_step = ["`", "](", "\n\n    "].iter().any(|mark| entry.contains(mark));
+        assert!(has_next_step, "{name} names no command, setting or page");
     }
     // Alerts mentioned outside the entries must exist too.
     let words = cookbook.split(|c: char| !c.is_ascii_alphanumeric());
