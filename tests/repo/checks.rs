@@ -48,9 +48,10 @@ fn sample_data_matches_its_readme() {
 fn every_decision_is_listed_under_its_number() {
     let index = read("docs/decisions/README.md");
     let records: Vec<_> = names_in("docs/decisions").into_iter().filter(|name| name != "README.md").collect();
-    for (at, record) in records.iter().enumerate() {
-        let number = format!("{:04}", at + 1);
-        assert!(record.starts_with(&format!("{number}-")), "{record} should be number {number}");
+    let mut numbers = BTreeSet::new();
+    for record in &records {
+        let (number, _) = record.split_once('-').unwrap();
+        assert!(numbers.insert(number), "two records have the number {number}");
         assert!(index.contains(&format!("[{number}]({record})")), "{record} is not in the index");
         let text = read(&format!("docs/decisions/{record}"));
         assert!(text.starts_with(&format!("# {number}: ")), "{record}");

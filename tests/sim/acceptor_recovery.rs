@@ -1,4 +1,4 @@
-//! Recovery of Paxos acceptors that lost their promises in a rollback (decision 0022). They vote on layouts again only
+//! Recovery of Paxos acceptors that lost their promises in a rollback. They vote on layouts again only
 //! after every member has aborted its running proposals.
 
 use std::time::Duration;

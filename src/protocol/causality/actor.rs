@@ -72,7 +72,7 @@ pub enum StartupDecision {
 ///
 /// The incarnation is kept only if the shutdown was clean, some peer confirms exactly the previous run, and none
 /// contradicts it. The marker alone is not enough, because a copied or restored directory has one too, and a peer
-/// cannot report runs it never saw (`docs/decisions/0010`). The caller decides how many replies are required
+/// cannot report runs it never saw. The caller decides how many replies are required
 /// (`docs/decisions/0013`).
 #[must_use]
 pub fn on_start(last: PreviousRun, answers: &[PeerRunRecord]) -> StartupDecision {

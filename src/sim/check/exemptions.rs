@@ -1,6 +1,6 @@
 //! Filters out the violations that an undetected data directory rollback explains.
 //!
-//! A silently restored replica answers "not found" for data it lost (`docs/decisions/0012`), so a quorum that includes
+//! A silently restored replica answers "not found" for data it lost (`docs/decisions/0013`), so a quorum that includes
 //! it can be stale. A read is exempt only if:
 //!
 //! - the rolled-back node owns the object;
