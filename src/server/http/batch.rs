@@ -29,7 +29,7 @@ use crate::kv::wire::batch::{
     BatchDefaults, OPERATION_FIELDS, OperationDocument, ResultDocument, UPDATE_FIELDS, derive_idempotency_key,
 };
 use crate::kv::wire::flags::WRITE_FLAGS;
-use crate::kv::{Error, ErrorCode, Lifetime, ReadAnswer, SiblingView, Update, WriteRequest, wire};
+use crate::kv::{Error, ErrorCode, Lifetime, ReadAnswer, SiblingView, Update, wire};
 use crate::platform::request::{Report, Timeline};
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::collect::CollectMap as _;
