@@ -87,6 +87,7 @@ mod steady_faults;
 mod sweep;
 mod touches;
 mod transactions;
+mod transfer_cost;
 mod unconfirmed_clock;
 mod watch;
 mod world;

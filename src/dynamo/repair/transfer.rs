@@ -13,6 +13,9 @@
 //! Flushes dominate the cost of small partitions. There is one per non-final page and one per group of finished
 //! transfers; each persists progress together with the data merged before it.
 //!
+//! A partition's sources are read one at a time, so that the later ones send only what differs. Two at once would both
+//! send every object, and the table files of one would make the other discard its own.
+//!
 //! Limits: four transfers at a time, each with one page of up to 1 MiB in flight, and a shared byte rate. A
 //! transfer rests after each page (see `pacer`). Neither the rate nor the rests apply while a member of a fleet is
 //! stopping. A failed transfer waits for the next round, and low disk space ends the round. Degraded sources are read
@@ -24,6 +27,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tracing::{debug, info};
 
@@ -220,22 +224,26 @@ impl Transfers {
             jobs = majorities_first(jobs, &leaving, snapshot.newest().spec().default_bucket.n.into());
         }
         let mut jobs: VecDeque<(PartitionId, StoreId)> = jobs.into_iter().filter(|(_, source)| ready(source)).collect();
-        // Choose each job when a slot is free, because a source can become degraded during the round.
-        let jobs = std::iter::from_fn(move || {
-            let up = self.inner.peers.up();
-            take_next_transfer(&mut jobs, |source| up.rank(source) == Rank::Degraded)
-        });
-
-        let copies = jobs
-            .map(|(partition, source)| async move { (partition, source, self.copy(partition, source, layout).await) });
-        let mut running = futures_util::stream::iter(copies).buffer_unordered(MAX_CONCURRENT_TRANSFERS);
 
         // The queue holds at most the round's jobs.
         let (finished, mut unrecorded) = mpsc::unbounded_channel();
         let copy = async move {
             let mut failures = Failures::default();
             let mut again = ROUND;
-            while let Some((partition, source, ended)) = running.next().await {
+            let mut running = FuturesUnordered::new();
+            let mut copying = BTreeSet::new();
+            loop {
+                // Choose each job when a slot is free, because a source can become degraded during the round.
+                let is_degraded = |source| self.inner.peers.up().rank(source) == Rank::Degraded;
+                while running.len() < MAX_CONCURRENT_TRANSFERS
+                    && let Some((partition, source)) = take_next_transfer(&mut jobs, &copying, is_degraded)
+                {
+                    copying.insert(partition);
+                    running.push(async move { (partition, source, self.copy(partition, source, layout).await) });
+                }
+
+                let Some((partition, source, ended)) = running.next().await else { break };
+                copying.remove(&partition);
                 match ended {
                     Ok(resumable) => _ = finished.send((partition, source, resumable)),
                     Err(error) => {
@@ -543,8 +551,8 @@ fn skip_unmoved_buckets(snapshot: &LayoutSnapshot, partition: PartitionId, page:
     }
 }
 
-/// Orders transfers so that a partition's sources are read one after another, and later ones send only differences.
-/// Rotates the first source to spread the load.
+/// Orders transfers so that every partition gets one copy before any gets a second. Rotates the first source to spread the
+/// load.
 fn schedule_transfers(gains: &[PendingTransfer]) -> Vec<(PartitionId, StoreId)> {
     let max = gains.iter().map(|gain| gain.sources.len()).max().unwrap_or_default();
     let transfers_in_round = |round: usize| {
@@ -582,12 +590,14 @@ fn majorities_first(
     [urgent, others].concat()
 }
 
-/// Removes the first transfer whose source is not degraded, or else the first of all.
+/// Removes the first transfer of a partition that is not in `copying`. It prefers a source that is not degraded.
 fn take_next_transfer(
     jobs: &mut VecDeque<(PartitionId, StoreId)>,
+    copying: &BTreeSet<PartitionId>,
     is_degraded: impl Fn(StoreId) -> bool,
 ) -> Option<(PartitionId, StoreId)> {
-    let at = jobs.iter().position(|(_, source)| !is_degraded(*source)).unwrap_or(0);
+    let free = || jobs.iter().enumerate().filter(|(_, (partition, _))| !copying.contains(partition));
+    let (at, _) = free().find(|(_, (_, source))| !is_degraded(*source)).or_else(|| free().next())?;
     jobs.remove(at)
 }
 
@@ -606,7 +616,8 @@ mod tests {
     fn degraded_source_is_read_last() {
         let job = |(partition, source)| (PartitionId(partition), StoreId::from_bits(source));
         let mut jobs = VecDeque::from([(0, 1), (1, 2), (2, 1), (3, 3)].map(job));
-        let order = std::iter::from_fn(|| take_next_transfer(&mut jobs, |source| source == StoreId::from_bits(1)));
+        let is_degraded = |source| source == StoreId::from_bits(1);
+        let order = std::iter::from_fn(|| take_next_transfer(&mut jobs, &BTreeSet::new(), is_degraded));
         assert_eq!(order.collect::<Vec<_>>(), [(1, 2), (3, 3), (0, 1), (2, 1)].map(job));
     }
 
