@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate::dynamo::cluster::JoinState;
 use quorate::dynamo::replica::Reserve;
-use quorate::node::{Builder, Config, Node, NodeConfig};
+use quorate::node::{Builder, ClusterConfig, Config, Node, NodeConfig};
 use quorate::platform::storage::Durability;
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -15,6 +15,7 @@ use crate::{Result, process};
 /// The settings and data of a cluster's nodes. Dropping it removes the data.
 pub(crate) struct Launcher {
     config: NodeConfig,
+    pub(crate) cluster: ClusterConfig,
     dir: TempDir,
 }
 
@@ -24,7 +25,7 @@ impl Launcher {
         let seeds = free_ports(seeds)?.into_iter().map(address).collect();
         // A percentage reserve could exceed the free space on a large disk.
         let config = NodeConfig { seeds, disk_reserve: Reserve::Bytes(64 << 20), ..config };
-        Ok(Self { config, dir: process::scratch()? })
+        Ok(Self { config, cluster: ClusterConfig::default(), dir: process::scratch()? })
     }
 
     /// Returns the builder of a seed or, for a higher index, of a node that joins.
@@ -36,7 +37,7 @@ impl Launcher {
             None => address(free_ports(1)?[0]),
         };
         let node = NodeConfig { client_address: format!("{name}:0"), name, peer_address, ..self.config.clone() };
-        Ok(Node::builder().config(Config { node, ..Config::default() }).data_dir(dir))
+        Ok(Node::builder().config(Config { node, cluster: self.cluster.clone() }).data_dir(dir))
     }
 
     /// Starts the seeds and waits until they serve.

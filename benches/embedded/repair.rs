@@ -1,4 +1,4 @@
-//! Measures the network cost of anti-entropy: `scripts/bench repair`.
+//! Measures the network and CPU cost of anti-entropy: `scripts/bench repair`.
 //!
 //! In-process nodes communicate over loopback TCP and are loaded with identical data. One node then gets newer versions
 //! of some keys and runs a repair. The benchmark counts all bytes sent meanwhile and checks that exactly those keys
@@ -7,14 +7,14 @@
 use std::time::{Duration, Instant};
 
 use quorate::dynamo::repair::{Repaired, Scope};
-use quorate::kv::admin::Precondition;
+use quorate::kv::admin::{Precondition, WorkerCommand};
 use quorate::node::{Node, NodeConfig};
 use quorate::protocol::types::{Bucket, Key, ObjectId};
 use tokio::time::sleep;
 
-use crate::Result;
 use crate::launch::{Launcher, bulk_config, settled};
 use crate::load::load;
+use crate::{Result, process};
 
 const SIZE: usize = 1024;
 /// Delay that outlasts the period for which anti-entropy ignores recent writes.
@@ -26,11 +26,68 @@ const BYTES_PER_PAIR: u64 = 64;
 
 pub(crate) async fn run(quick: bool) -> Result<()> {
     let keys = if quick { 100_000 } else { 1_000_000 };
-    println!("values of {SIZE} B; bytes sent include heartbeats and gossip");
+    println!("CPU of two nodes to find one differing key in one partition; median and range of five rounds");
+    for keys in [10_000, 100_000] {
+        find_one_key(keys).await?;
+    }
+
+    println!("\nvalues of {SIZE} B; bytes sent include heartbeats and gossip");
     let buckets = [("b", None)];
     run_scenario(2, &buckets, keys, 1000).await?;
     let buckets = [("one", Some(1)), ("two", Some(2)), ("three", None)];
     run_scenario(3, &buckets, keys / 10, 1000).await
+}
+
+/// Prints the CPU time that finds a write which only one node has, before and after both restart.
+async fn find_one_key(keys: usize) -> Result<()> {
+    let mut launcher = Launcher::new(2, bulk_config())?;
+    launcher.cluster.partitions = 1;
+    let id_of = |number: usize| Ok(ObjectId::new(Bucket::new("b")?, Key::new(format!("key-{number:08}"))?));
+
+    for (is_first, state) in [(true, "5,000 writes later"), (false, "after a restart of both")] {
+        let nodes = launcher.start_seeds().await?;
+        settled(&nodes).await;
+        // A node that has come up is soon compared, which would repair the key. A paused worker also delays dry runs, so
+        // they run on the node that does not initiate.
+        let by_store = |node: &&Node| node.replica().identity().store();
+        let (initiator, other) =
+            nodes.iter().min_by_key(by_store).zip(nodes.iter().max_by_key(by_store)).ok_or("no nodes")?;
+        while initiator.steer("anti-entropy", WorkerCommand::Pause).is_err() {
+            sleep(Duration::from_millis(50)).await;
+        }
+        if is_first {
+            load(&nodes, 0..keys - 5000, id_of, 100, 1).await?;
+            load(&nodes[..1], 0..1, id_of, 100, 2).await?;
+            load(&nodes, keys - 5000..keys, id_of, 100, 1).await?;
+            sleep(FRESH).await;
+        }
+
+        let mut rounds = Vec::new();
+        for _ in 0..5 {
+            rounds.push(cpu_millis_of_search(other).await?);
+        }
+        rounds.sort_by(f64::total_cmp);
+        println!("  {keys} keys, {state}: {:.1} ms ({:.1} to {:.1})", rounds[2], rounds[0], rounds[4]);
+        for node in nodes {
+            node.shutdown_within(Duration::from_secs(5)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the mean CPU time of a dry run. It repeats them, because the CPU clock is coarse.
+async fn cpu_millis_of_search(node: &Node) -> Result<f64> {
+    let cpu_seconds = || process::cpu_seconds(std::process::id());
+    let before = cpu_seconds();
+    let mut runs = 0_u32;
+    while cpu_seconds() - before < 0.5 {
+        let found = node.repair(Scope { dry_run: true, ..Scope::default() }).await;
+        if found.keys != 1 {
+            return Err(format!("expected one differing key: {found:?}").into());
+        }
+        runs += 1;
+    }
+    Ok((cpu_seconds() - before) * 1000.0 / f64::from(runs))
 }
 
 /// Loads `count` nodes with `keys` keys across the buckets, updates `differ` keys on the first node, and repairs from

@@ -72,6 +72,7 @@ mod redis;
 mod regions;
 mod rejections;
 mod relay;
+mod repair_cost;
 mod replica_counts;
 mod reply_rewriting;
 mod retries;

@@ -10,6 +10,7 @@
 //! rests after each request and its repairs (see `pacer`). An unfinished round is retried in one to two minutes. The
 //! worker backs off when a storage queue is full. Degraded peers are compared last.
 
+mod candidates;
 mod expiry_holds;
 mod slices;
 
@@ -55,6 +56,8 @@ const OVERLOAD_LIMIT: Duration = Duration::from_secs(10);
 /// Timeout of one request. The peer may have to scan all keys of many partitions.
 const RPC_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_CONCURRENT_EXCHANGES: usize = 16;
+/// Keys repaired between two rests.
+const KEYS_PER_STEP: usize = 1024;
 const TRIES: u32 = 3;
 /// Interval between checks for due comparisons.
 const TICK: Duration = Duration::from_secs(1);
@@ -569,6 +572,7 @@ impl Comparison<'_> {
             let wanted = walk.next_reads(replica.recovery().first_hour());
             if wanted.is_empty() {
                 let leaves = walk.take_leaves();
+                let leaves = self.compare_candidates(walk.params(), leaves).await?;
                 let unfinished = self.compare_slices(walk.params(), leaves).await?;
                 walk.mark_unfinished(&unfinished);
                 return Ok(());
@@ -605,6 +609,21 @@ impl Comparison<'_> {
     async fn next_step(&mut self) -> Result<(), RepairError> {
         self.permit.next_step().await;
         self.worker.check_layout_unchanged(self.snapshot)
+    }
+
+    async fn repair(&mut self, mut differences: Vec<Difference>) -> Result<(), RepairError> {
+        self.count_differences(&mut differences);
+        if self.scope.dry_run {
+            return Ok(());
+        }
+
+        // In key order, neighbouring repairs read the same blocks.
+        differences.sort_unstable();
+        for some in differences.chunks(KEYS_PER_STEP) {
+            self.exchange_all(some.to_vec()).await;
+            self.next_step().await?;
+        }
+        Ok(())
     }
 
     /// Drops the differences that are out of scope, and counts the others.

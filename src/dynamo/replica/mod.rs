@@ -183,8 +183,11 @@ impl Inner {
         let memory = Arc::clone(&self.queue_memory);
         self.queues.push(queue);
         self.shard_activity.push(Arc::clone(&activity));
-        self.key_facts
-            .push(compare::KeyFacts { classes: Arc::clone(&shard.classes), recent: Arc::clone(&shard.recent) });
+        self.key_facts.push(compare::KeyFacts {
+            classes: Arc::clone(&shard.classes),
+            recent: Arc::clone(&shard.recent),
+            last_writes: Arc::clone(&shard.last_writes),
+        });
 
         if self.blocking == Blocking::Inline {
             shard.env.tasks.clone().spawn(run_inline(shard, ops, activity, memory));

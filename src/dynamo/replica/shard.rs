@@ -27,6 +27,7 @@ use super::index::{index_digest, index_entry};
 use super::observer::Reports;
 use super::place::Place;
 use super::recovery::bulk::BulkResult;
+use super::recovery::last_writes::LastWrites;
 use super::recovery::recent::RecentWrites;
 use super::replies::ReplySender;
 use super::requests::client_write::{LocalWrite, VersionedWrite};
@@ -261,6 +262,7 @@ pub(super) struct Shard {
     /// `None` if no other thread commits.
     pub(super) committer: Option<Committer>,
     pub(super) recent: Arc<Mutex<RecentWrites>>,
+    pub(super) last_writes: Arc<Mutex<LastWrites>>,
     pub(super) chunk_reads: Running<ChunkRead>,
     pub(super) leaf_scans: Running<LeafScan>,
     /// Record bytes that the current batch has charged to an in-memory store.
@@ -302,6 +304,7 @@ impl Shard {
             replies,
             committer,
             recent: Arc::default(),
+            last_writes: Arc::default(),
             chunk_reads: Running::default(),
             leaf_scans: Running::default(),
             uncommitted_bytes: AtomicU64::new(0),
@@ -720,6 +723,7 @@ impl Shard {
         for (stored, entry) in loaded {
             let Some(Dirty { record, partition, leaf, .. }) = entry.dirty else { continue };
             self.recent.lock().record_write(now, &stored);
+            self.last_writes.lock().record(&stored, leaf);
             changes.replace(partition, &stored, entry.counted, Contribution::of(&stored, &entry.object));
             indexes.update(&mut changes, partition, &stored, entry.old_record.as_ref(), &entry.object);
             if let Some(old) = &entry.old_record {

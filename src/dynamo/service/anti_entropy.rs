@@ -14,7 +14,10 @@ use crate::dynamo::peers::Caller;
 use crate::dynamo::replica::ReplicaError;
 use crate::platform::transport::messages::RefusalReply;
 use crate::platform::transport::messages::merkle::{CompareRoots, Descend, Descended, RootsCompared};
-use crate::protocol::merkle::{MerkleReply, MerkleResponder, Root, Roots, RootsReply, answer_roots};
+use crate::platform::transport::messages::merkle_candidates::{CandidatesCompared, CompareCandidates};
+use crate::protocol::merkle::{
+    LeafSet, MAX_CANDIDATE_BYTES, MerkleReply, MerkleResponder, Root, Roots, RootsReply, answer_roots,
+};
 use crate::protocol::types::PartitionId;
 
 impl DataService {
@@ -82,5 +85,28 @@ impl DataService {
         }
 
         respond(&responder.reply())
+    }
+
+    pub(super) async fn serve_candidates(
+        self,
+        caller: Caller,
+        request: CompareCandidates,
+    ) -> Result<CandidatesCompared, RefusalReply> {
+        self.accept_comparison(&caller).await?;
+
+        // The caller may exceed its limit by one key.
+        let named: usize = request.keys.iter().map(|stored| stored.len()).sum();
+        let Some(params) = request.terms.read().filter(|_| named <= 2 * MAX_CANDIDATE_BYTES) else {
+            return Ok(CandidatesCompared::default());
+        };
+
+        let recovery = self.node().replica.recovery();
+        let partition = PartitionId(request.partition);
+        let leaves: LeafSet = request.leaves.iter().copied().collect();
+        let max_bytes = request.max_bytes.min(MAX_CANDIDATE_BYTES as u64) as usize;
+        let mut keys = recovery.last_written(partition, leaves, max_bytes);
+        keys.extend(request.keys);
+        let candidates = recovery.read_candidates(partition, leaves, keys, &params).await?;
+        Ok(candidates.map(CandidatesCompared::from).unwrap_or_default())
     }
 }

@@ -41,6 +41,7 @@ pub(crate) fn serve(coordinator: &Coordinator) {
     peers.register_fallible(service.clone(), DataService::serve_quorum_barrier);
     peers.register_fallible(service.clone(), DataService::serve_compare_roots);
     peers.register_fallible(service.clone(), DataService::serve_descend);
+    peers.register_fallible(service.clone(), DataService::serve_candidates);
     peers.register_fallible(service.clone(), DataService::serve_gc_step);
     peers.register_fallible(service.clone(), DataService::serve_snapshot_step);
     service.serve_merkle_slices();

@@ -17,6 +17,7 @@ pub mod layouts;
 pub mod lists;
 pub(crate) mod membership;
 pub mod merkle;
+pub(crate) mod merkle_candidates;
 pub(crate) mod merkle_slices;
 pub(crate) mod relay;
 pub(crate) mod rpc;

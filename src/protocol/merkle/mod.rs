@@ -15,7 +15,8 @@
 //! **Properties.**
 //!
 //! - Leaves are sums, so the trees of several placement classes and expiry hours can be added (`tree`).
-//! - Each side scans the keys of a partition once, however many differ (`slice`).
+//! - Neither side scans a partition if each key that differs is among the last writes of one (`candidates`).
+//! - Otherwise each side scans the keys of the partition once, however many differ (`slice`).
 //! - Expiry never appears as a difference (`hour`).
 //! - A fingerprint collision hides a difference for one round only (`salt`).
 //! - Each request is self-contained, so it can be retried and keys may change between steps. A key that differs
@@ -29,6 +30,7 @@
 //! This module does no I/O. `repair` schedules and runs comparisons, `ring` determines the shared classes, and
 //! `replica` stores the leaves.
 
+mod candidates;
 mod hour;
 mod leaf;
 mod messages;
@@ -43,6 +45,7 @@ mod walk;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use candidates::{Candidates, MAX_CANDIDATE_BYTES, candidate_budgets};
 pub use hour::NO_EXPIRY_HOUR;
 pub(crate) use hour::{first_hour, first_retained_hour, hour_of};
 pub(crate) use leaf::leaf_of;

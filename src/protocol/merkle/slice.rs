@@ -37,6 +37,14 @@ impl LeafSet {
     }
 }
 
+impl FromIterator<u8> for LeafSet {
+    fn from_iter<I: IntoIterator<Item = u8>>(numbers: I) -> Self {
+        let mut leaves = Self::default();
+        numbers.into_iter().for_each(|leaf| leaves.insert(leaf));
+        leaves
+    }
+}
+
 /// The leaves that differ, by partition.
 pub(crate) type DifferingLeaves = BTreeMap<PartitionId, LeafSet>;
 

@@ -72,6 +72,10 @@ impl Tree {
         Root(half)
     }
 
+    pub(super) fn leaf(&self, leaf: u8) -> u128 {
+        self.sums[usize::from(leaf)]
+    }
+
     /// Returns the sum of the leaves under `node`, which must be at or above leaf depth.
     pub(super) fn sum(&self, node: MerkleNode) -> u128 {
         self.sums[node.leaves()].iter().fold(0, |sum, leaf| sum.wrapping_add(*leaf))

@@ -13,8 +13,6 @@ use crate::protocol::types::PartitionId;
 /// Pause before a request is repeated to an overloaded peer, and the time after which it fails.
 const OVERLOAD_BACKOFF: Duration = Duration::from_millis(20);
 const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Keys repaired between two rests.
-const KEYS_PER_STEP: usize = 1024;
 
 /// The result of walking one slice.
 struct Findings {
@@ -91,20 +89,5 @@ impl Comparison<'_> {
                 None => return Err(RepairError::Refused("the peer is overloaded or stopping".into())),
             }
         }
-    }
-
-    async fn repair(&mut self, mut differences: Vec<Difference>) -> Result<(), RepairError> {
-        self.count_differences(&mut differences);
-        if self.scope.dry_run {
-            return Ok(());
-        }
-
-        // In key order, neighbouring repairs read the same blocks.
-        differences.sort_unstable();
-        for some in differences.chunks(KEYS_PER_STEP) {
-            self.exchange_all(some.to_vec()).await;
-            self.next_step().await?;
-        }
-        Ok(())
     }
 }

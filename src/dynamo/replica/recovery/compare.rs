@@ -3,13 +3,14 @@
 //! They run on the reader threads, so they never delay a commit. A write during a read can cause a spurious difference,
 //! which is harmless.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tracing::warn;
 
+use super::last_writes::LastWrites;
 use super::recent::RecentWrites;
 use crate::dynamo::replica::index::index_digest;
 use crate::dynamo::replica::place::{leaf_key, leaf_of_key, parse_leaf_key, range_of};
@@ -18,8 +19,8 @@ use crate::dynamo::replica::upkeep::leaves::decode_sum;
 use crate::dynamo::replica::{Recovery, ReplicaError};
 use crate::platform::storage::{Keyspace, Storage};
 use crate::protocol::merkle::{
-    CompareParams, MerkleEntry, MerkleReadPlan, MerkleReadResult, MerkleScan, NO_EXPIRY_HOUR, Slice, SliceBudget,
-    SliceBuilder, SliceRange, Tree, first_hour,
+    Candidates, CompareParams, LeafSet, MerkleEntry, MerkleReadPlan, MerkleReadResult, MerkleScan, NO_EXPIRY_HOUR,
+    Slice, SliceBudget, SliceBuilder, SliceRange, Tree, first_hour,
 };
 use crate::protocol::types::PartitionId;
 use crate::protocol::types::sync::Mutex;
@@ -34,6 +35,7 @@ const CHUNK: usize = 1024;
 pub(in crate::dynamo::replica) struct KeyFacts {
     pub(in crate::dynamo::replica) classes: Arc<Classes>,
     pub(in crate::dynamo::replica) recent: Arc<Mutex<RecentWrites>>,
+    pub(in crate::dynamo::replica) last_writes: Arc<Mutex<LastWrites>>,
 }
 
 /// A receiver of one partition's keys, in key order.
@@ -132,6 +134,41 @@ impl<'a> Recovery<'a> {
         Ok(Some(read))
     }
 
+    /// Returns about `max_bytes` of the keys that this node wrote last under some leaves.
+    pub(crate) fn last_written(self, partition: PartitionId, leaves: LeafSet, max_bytes: usize) -> BTreeSet<Bytes> {
+        self.key_facts(partition).last_writes.lock().under(partition, leaves, max_bytes)
+    }
+
+    /// Looks up `keys` and the sum of their `leaves`. Returns `None` if this node cannot compare the partition.
+    pub(crate) async fn read_candidates(
+        self,
+        partition: PartitionId,
+        leaves: LeafSet,
+        keys: BTreeSet<Bytes>,
+        params: &CompareParams,
+    ) -> Result<Option<Candidates>, ReplicaError> {
+        if !self.can_compare(partition) || self.first_hour() > params.first {
+            return Ok(None);
+        }
+
+        let replica = self.replica.clone();
+        let params = params.clone();
+        let read = move |storage: &dyn Storage| -> Result<Candidates, ReplicaError> {
+            let tree = read_tree(storage, partition, &params)?;
+            let mut entries = BTreeMap::new();
+            for stored in keys {
+                replica.inner.metrics.upkeep.repair_scanned.inc();
+                let indexed = storage.get(Keyspace::Index, &stored)?;
+                let found = indexed.zip(leaf_of_key(replica.inner.grid, &stored));
+                let entry = found
+                    .and_then(|(indexed, leaf)| replica.recovery().entry(partition, stored.clone(), leaf, &indexed));
+                entries.insert(stored, entry);
+            }
+            Ok(Candidates::new(&params, &tree, leaves, entries))
+        };
+        self.replica.run_read(partition, read).await?.map(Some)
+    }
+
     /// Scans as much of `range` as the budget allows. The slice omits unsynced or unreadable partitions.
     pub(crate) async fn read_slice(
         self,
@@ -203,7 +240,6 @@ impl<'a> Recovery<'a> {
             _ => end.as_deref().map_or(Unbounded, Excluded),
         };
 
-        let facts = self.key_facts(*partition);
         let mut next = None;
         for (count, entry) in (1..=CHUNK).zip(storage.scan(Keyspace::Index, Excluded(&after[..]), to)) {
             let (stored, entry) = entry?;
@@ -213,18 +249,21 @@ impl<'a> Recovery<'a> {
             self.replica.inner.metrics.upkeep.repair_scanned.inc();
             next = (count == CHUNK).then(|| stored.clone());
 
-            let (Some((digest, hour)), Some(leaf)) =
-                (index_digest(&entry), leaf_of_key(self.replica.inner.grid, &stored))
-            else {
-                continue;
-            };
-            if sink.needs_leaf(*partition, leaf) {
-                let class = facts.classes.of(&bucket_prefix_of(&stored));
-                let is_fresh = facts.recent.lock().has(self.replica.inner.clock.now(), &stored);
-                sink.offer(*partition, &MerkleEntry { stored, digest, leaf, class, hour, is_fresh });
+            let leaf = leaf_of_key(self.replica.inner.grid, &stored).filter(|leaf| sink.needs_leaf(*partition, *leaf));
+            if let Some(entry) = leaf.and_then(|leaf| self.entry(*partition, stored, leaf, &entry)) {
+                sink.offer(*partition, &entry);
             }
         }
         Ok(next)
+    }
+
+    /// Completes a key's index entry for a comparison, unless it is malformed.
+    fn entry(self, partition: PartitionId, stored: Bytes, leaf: u8, indexed: &[u8]) -> Option<MerkleEntry> {
+        let (digest, hour) = index_digest(indexed)?;
+        let facts = self.key_facts(partition);
+        let class = facts.classes.of(&bucket_prefix_of(&stored));
+        let is_fresh = facts.recent.lock().has(self.replica.inner.clock.now(), &stored);
+        Some(MerkleEntry { stored, digest, leaf, class, hour, is_fresh })
     }
 
     pub(in crate::dynamo::replica) fn key_facts(self, partition: PartitionId) -> &'a KeyFacts {

@@ -6,6 +6,7 @@ pub(super) mod compare;
 pub(crate) mod copied;
 pub(super) mod ingest;
 pub(super) mod isolated_writes;
+pub(super) mod last_writes;
 pub(super) mod page;
 pub(super) mod recent;
 pub(super) mod restored;

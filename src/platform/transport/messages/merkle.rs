@@ -188,7 +188,7 @@ impl From<&CompareParams> for WireCompareParams {
 }
 
 impl WireCompareParams {
-    fn read(&self) -> Option<CompareParams> {
+    pub(crate) fn read(&self) -> Option<CompareParams> {
         let width = [FingerprintWidth::Short, FingerprintWidth::Full]
             .into_iter()
             .find(|width| width.bytes() == self.width as usize)?;

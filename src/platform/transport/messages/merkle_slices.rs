@@ -75,11 +75,7 @@ fn encode_leaves(leaves: &LeafSet) -> Bytes {
 }
 
 fn decode_leaves(encoded: &[u8]) -> LeafSet {
-    encoded.try_into().map(LeafSet).unwrap_or_else(|_| {
-        let mut leaves = LeafSet::default();
-        encoded.iter().for_each(|leaf| leaves.insert(*leaf));
-        leaves
-    })
+    encoded.try_into().map(LeafSet).unwrap_or_else(|_| encoded.iter().copied().collect())
 }
 
 #[cfg(test)]
