@@ -10,7 +10,6 @@ use quorate::platform::metrics::Metrics;
 use quorate::server::http::openapi;
 use serde_json::Value;
 
-use crate::tools::variable;
 use crate::{read, root, settings};
 
 const REGENERATE: &str = "QUORATE_WRITE_REFERENCE=1 scripts/test repo reference";
@@ -70,8 +69,8 @@ fn settings_reference_is_up_to_date() {
     let mut text = note("config/quorate.toml");
     text += "# Configuration\n\n\
         Settings come from these sources, each overriding the ones before it: defaults, the `--config` file, environment\n\
-        variables and flags. `--set KEY=VALUE` works for every setting. All values are validated before the server starts. An\n\
-        unknown key is an error that suggests the closest valid key.\n\n\
+        variables and flags. `--set KEY=VALUE` works for every setting. A setting's variable is `QUORATE_` and its name in\n\
+        capitals, with two underscores for each dot, as in `QUORATE_NODE__DATA_DIR`. An unknown key or an invalid value is an error.\n\n\
         Values include their unit: durations `\"250ms\"`, `\"2s\"`, `\"10m\"`, `\"3h\"`; sizes `\"4KiB\"`, `\"1MiB\"`, `\"1GiB\"` (powers\n\
         of 1,024). Addresses are `\"host:port\"`. In `--set` and environment variables, a list is comma-separated or a TOML\n\
         array, as in `--set 'node.seeds=[\"a:7402\", \"b:7402\"]'`.\n\n\
@@ -83,9 +82,12 @@ fn settings_reference_is_up_to_date() {
         if !description.is_empty() {
             text += &format!("\n{description}\n");
         }
+        let mut previous = String::new();
         for Setting { description, key, default } in settings {
-            let default = default.map_or("none".to_owned(), |default| format!("`{default}`"));
-            text += &format!("\n### {key}\n\n{description}\n\nDefault: {default} · `{}`\n", variable(&key));
+            let shown = if description == previous { "As above." } else { description.as_str() };
+            let default = default.map(|default| format!(" Default: `{default}`.")).unwrap_or_default();
+            text += &format!("\n### {key}\n\n{shown}{default}\n");
+            previous = description;
             count += 1;
         }
     }
@@ -104,11 +106,10 @@ fn metrics_reference_is_up_to_date() {
     text += "# Metrics\n\n\
         The admin listener serves `GET /metrics` in the OpenMetrics text format. Labels have low cardinality and never\n\
         contain keys. Counters reset to zero when the process starts.\n\n\
-        A histogram has `_bucket` (label `le`), `_count` and `_sum`. Levels are `one`, `two`, `three`, `quorum`, `all`,\n\
+        A series is a counter if its name ends in `_total`, and otherwise a gauge, unless it is marked. Its labels are in\n\
+        braces. A histogram has `_bucket` (label `le`), `_count` and `_sum`. Levels are `one`, `two`, `three`, `quorum`, `all`,\n\
         `local_one`, `local_quorum`, `each_quorum`, `any`, and `count` for a number; outcomes `ok`, `not_found`,\n\
-        `not_applied`, `unknown`.\n\n\
-        | series | type | labels | description |\n\
-        |---|---|---|---|\n";
+        `not_applied`, `unknown`.\n\n";
     let exported = Metrics::new().text();
     let mut help: BTreeMap<&str, &str> = BTreeMap::new();
     let mut rows = Vec::new();
@@ -135,13 +136,14 @@ fn metrics_reference_is_up_to_date() {
                 .iter()
                 .any(|end| rest.strip_prefix(end).is_some_and(|rest| rest.starts_with('{')));
             let names = inside.split("\",").filter_map(|pair| pair.split('=').next());
-            own.then(|| {
-                names.filter(|name| *name != "le").map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")
-            })
+            own.then(|| names.filter(|name| *name != "le").collect::<Vec<_>>().join(","))
         });
         // prometheus-client appends a full stop to the help text.
         let what = help[name].trim_end_matches('.');
-        text += &format!("| `{name}{ending}` | {kind} | {} | {what} |\n", labels.unwrap_or_default());
+        let labels = labels.filter(|names| !names.is_empty()).map(|names| format!("{{{names}}}")).unwrap_or_default();
+        let is_evident = *kind == "counter" || (*kind == "gauge" && !name.ends_with("_total"));
+        let mark = if is_evident { String::new() } else { format!(" ({kind})") };
+        text += &format!("- `{name}{ending}{labels}`{mark}: {what}\n");
     }
     assert!(rows.len() > 100, "{}", rows.len());
     assert_page_is_current("reference/metrics.md", &text);
@@ -172,24 +174,138 @@ pub(crate) fn subcommands(help: &str) -> Vec<String> {
     names.map(|line| line.split_whitespace().next().unwrap().to_owned()).filter(|name| name != "help").collect()
 }
 
+/// The number of commands from which the page lists an option under "Shared options".
+const SHARED_FROM: usize = 20;
+
+/// An option in a help text.
+struct Flag {
+    /// Its flag and description, without blank lines.
+    lines: String,
+}
+
+impl Flag {
+    fn name(&self) -> &str {
+        self.lines.split_whitespace().find(|word| !word.ends_with(',')).unwrap()
+    }
+
+    /// Returns the text without its layout, which differs between commands.
+    fn words(&self) -> String {
+        self.lines.split_whitespace().collect::<Vec<_>>().join(" ")
+    }
+}
+
+/// A paragraph of a help text, with the indented lines that follow it.
+enum Section {
+    Text(String),
+    Options { heading: String, flags: Vec<Flag> },
+}
+
+/// Splits a help text into sections. It leaves out the examples, `--help` itself, and the subcommands, which get headings.
+fn sections(help: &str) -> Vec<Section> {
+    let mut blocks = Vec::<Vec<&str>>::new();
+    for paragraph in help.split("\n\n") {
+        if !paragraph.starts_with(' ') {
+            blocks.push(Vec::new());
+        }
+        blocks.last_mut().unwrap().extend(paragraph.lines());
+    }
+    blocks.retain(|block| !matches!(block.first(), None | Some(&("Examples:" | "Commands:"))));
+
+    // A description is indented by at least ten spaces.
+    let begins_flag = |line: &str| line.trim_start().starts_with('-') && !line.starts_with("          ");
+    let section = |block: Vec<&str>| {
+        if !block[0].ends_with(':') || !block.get(1).is_some_and(|line| begins_flag(line)) {
+            return Section::Text(block.join("\n"));
+        }
+        let flags = block[1..].chunk_by(|_, next| !begins_flag(next)).map(|lines| Flag { lines: lines.join("\n") });
+        Section::Options { heading: block[0].to_owned(), flags: flags.filter(|flag| flag.name() != "--help").collect() }
+    };
+    blocks.into_iter().map(section).collect()
+}
+
+/// Prints the help of commands, and describes each option only once.
+struct CommandPrinter {
+    uses: BTreeMap<String, usize>,
+    /// The command under which each option was described.
+    described: BTreeMap<String, String>,
+    shared: Vec<String>,
+}
+
+impl CommandPrinter {
+    fn new(commands: &[(String, Vec<Section>)]) -> Self {
+        let mut uses = BTreeMap::new();
+        for section in commands.iter().flat_map(|(_, sections)| sections) {
+            if let Section::Options { flags, .. } = section {
+                for flag in flags {
+                    *uses.entry(flag.words()).or_default() += 1;
+                }
+            }
+        }
+        Self { uses, described: BTreeMap::new(), shared: Vec::new() }
+    }
+
+    fn command(&mut self, command: &str, sections: &[Section]) -> String {
+        let printed = sections.iter().filter_map(|section| match section {
+            Section::Text(text) => Some(text.clone()),
+            Section::Options { heading, flags } => {
+                let lines = self.options(command, flags);
+                (!lines.is_empty()).then(|| format!("{heading}\n{}", lines.join("\n")))
+            }
+        });
+        let level = if command.contains(' ') { "###" } else { "##" };
+        format!("\n{level} quorate {command}\n\n```text\n{}\n```\n", printed.collect::<Vec<_>>().join("\n\n"))
+    }
+
+    fn options(&mut self, command: &str, flags: &[Flag]) -> Vec<String> {
+        let mut lines = Vec::new();
+        let mut repeated = BTreeMap::<String, Vec<&str>>::new();
+        for flag in flags {
+            let words = flag.words();
+            let is_shared = self.uses[&words] >= SHARED_FROM;
+            match self.described.get(&words) {
+                Some(_) if is_shared => {}
+                Some(first) => repeated.entry(first.clone()).or_default().push(flag.name()),
+                None => {
+                    let list = if is_shared { &mut self.shared } else { &mut lines };
+                    list.push(flag.lines.clone());
+                    self.described.insert(words, command.to_owned());
+                }
+            }
+        }
+
+        for (first, names) in repeated {
+            lines.extend(names.chunks(6).map(|names| format!("      {}", names.join(", "))));
+            lines.push(format!("          As for `{first}`"));
+        }
+        lines
+    }
+}
+
 #[test]
 fn cli_reference_is_up_to_date() {
-    let mut text = note("the output of `--help`");
-    text += "# Command line\n\n\
-        `quorate` prints data to stdout and diagnostics to stderr, and honours `NO_COLOR`.\n\n\
-        Exit codes: 0 success, 1 failure, 2 usage error, 3 not found, 4 quorum not met, 5 siblings, 6 outcome unknown,\n\
-        7 condition failed, 8 lock lost.\n";
     let top = help(&[]);
-    text += &format!("\n## quorate\n\n```text\n{top}```\n");
-    let commands = subcommands(&top);
-    assert!(commands.len() >= 15, "{commands:?}");
-    for command in &commands {
-        let description = help(&[command]);
-        text += &format!("\n## quorate {command}\n\n```text\n{description}```\n");
+    let mut commands = Vec::new();
+    for command in subcommands(&top) {
+        let description = help(&[&command]);
+        commands.push((command.clone(), sections(&description)));
         for inner in subcommands(&description) {
-            text += &format!("\n### quorate {command} {inner}\n\n```text\n{}```\n", help(&[command, &inner]));
+            commands.push((format!("{command} {inner}"), sections(&help(&[&command, &inner]))));
         }
     }
+    assert!(commands.len() >= 100, "{}", commands.len());
+
+    let mut printer = CommandPrinter::new(&commands);
+    let described: String = commands.iter().map(|(command, sections)| printer.command(command, sections)).collect();
+    let (overview, _) = top.split_once("\nExamples:").unwrap();
+
+    let mut text = note("the output of `--help`");
+    text += "# Command line\n\n\
+        `quorate` prints data to stdout and diagnostics to stderr, and honours `NO_COLOR`. This page describes each option once.\n\
+        `quorate COMMAND --help` lists all that a command takes, and adds examples.\n";
+    text += &format!("\n```text\n{overview}```\n");
+    text += "\n## Shared options\n\nMost commands that contact a cluster take these. Only those that use the admin API take `--admin`\n\
+        and `--admin-token-file`.\n";
+    text += &format!("\n```text\n{}\n```\n{described}", printer.shared.join("\n"));
     assert_page_is_current("reference/cli.md", &text);
 }
 

@@ -3,15 +3,17 @@
 use super::mergeable::Merging;
 use super::table::{Access, GROUPS, UNSUPPORTED};
 
-/// Returns the Markdown sections that list every Redis command with its difference from Redis.
+/// Returns the Markdown sections that list every Redis command with its difference from Redis. Commands with the
+/// same properties share a row.
 #[must_use]
 pub fn reference_tables() -> String {
     let code = |name: &str| format!("`{}`", name.to_uppercase());
     let mut text = String::new();
     for (heading, commands) in GROUPS {
         text += &format!(
-            "### {heading}\n\n| Command | Right | Plain | Merges | Difference from Redis |\n|---|---|---|---|---|\n"
+            "### {heading}\n\n| Commands | Right | Plain | Merges | Difference from Redis |\n|---|---|---|---|---|\n"
         );
+        let mut rows = Vec::<(Vec<String>, String)>::new();
         for command in *commands {
             let right = match command.access {
                 Access::None => "",
@@ -24,7 +26,15 @@ pub fn reference_tables() -> String {
                 Merging::Never => "",
                 merging => merging.data_type().map_or("all", |data_type| data_type.name()),
             };
-            text += &format!("| {} | {right} | {plain} | {merges} | {} |\n", code(command.name), command.difference);
+            let properties = format!("{right} | {plain} | {merges} | {}", command.difference);
+            match rows.iter_mut().find(|(_, other)| *other == properties) {
+                Some((names, _)) => names.push(code(command.name)),
+                None => rows.push((vec![code(command.name)], properties)),
+            }
+        }
+
+        for (names, properties) in rows {
+            text += &format!("| {} | {properties} |\n", names.join(", "));
         }
         text.push('\n');
     }
