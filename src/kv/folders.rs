@@ -3,15 +3,20 @@
 //! A key's folder is the key up to and including the first delimiter after the prefix. [`FolderWalk`] builds a page from
 //! ordinary listings, and moves their bounds past each folder that it has found. A folder is therefore listed exactly
 //! if an ordinary listing would return one of its keys, and replicas need to know nothing about folders.
+//!
+//! A listing seeks in every partition, which costs about as much as reading a default page of keys. The walk therefore
+//! reads through the folders that are smaller than such a page, and skips only larger ones. Folders then take no more
+//! listings than their keys, and a folder of any size takes about one.
 
 use bytes::Bytes;
 
 use super::{Error, ErrorCode, GapsSeen, KeyPage, KeyView, ListCursor, ListOptions, MAX_PAGE_KEYS, MAX_PREFIX_BYTES};
 use crate::protocol::types::{Bucket, Key, ListRange, prefix_end};
 
-/// The most keys that a listing requests for each entry that the previous one yielded. It limits the keys read from a
-/// large folder, and lets one listing cover many small ones.
-const KEYS_PER_ENTRY: usize = 32;
+/// The most keys that a listing requests for each entry that the previous one yielded.
+const KEYS_PER_ENTRY: usize = 1000;
+/// The same within one group, where a listing seeks in only one partition.
+const KEYS_PER_ENTRY_IN_GROUP: usize = 128;
 
 /// An entry of a page.
 pub(crate) enum Listed {
@@ -70,6 +75,7 @@ pub(crate) struct FolderWalk<'a> {
     position: Position,
     /// The limit of the next listing.
     batch: usize,
+    keys_per_entry: usize,
     bytes_left: usize,
     page: KeyPage,
     gaps: GapsSeen,
@@ -97,10 +103,17 @@ impl<'a> FolderWalk<'a> {
             options,
             position,
             batch: options.limit.min(KEYS_PER_ENTRY),
+            keys_per_entry: KEYS_PER_ENTRY,
             bytes_left: max_bytes,
             page: KeyPage::default(),
             gaps: GapsSeen::default(),
         }))
+    }
+
+    /// Makes the listings smaller, because all keys are in one group.
+    pub(crate) fn confine_to_group(&mut self) {
+        self.keys_per_entry = KEYS_PER_ENTRY_IN_GROUP;
+        self.batch = self.batch.min(self.keys_per_entry);
     }
 
     /// Returns the ordinary listing to perform next, or `None` if the page is complete.
@@ -154,7 +167,7 @@ impl<'a> FolderWalk<'a> {
         let found = self.page.entry_count() - entries_before;
         if found > 0 {
             let likely_needed = (self.options.limit - self.page.entry_count()) * keys_read.div_ceil(found);
-            self.batch = likely_needed.min(found * KEYS_PER_ENTRY).clamp(1, MAX_PAGE_KEYS);
+            self.batch = likely_needed.min(found * self.keys_per_entry).clamp(1, MAX_PAGE_KEYS);
         }
         Ok(())
     }

@@ -92,11 +92,15 @@ impl ListOptions {
         Ok(self.range.position_of(key.transpose()?.unwrap_or_default()))
     }
 
+    /// Returns whether all keys of the range are in one group, given the bucket's `group_by`.
+    pub(crate) fn is_in_one_group(&self, group_by: Option<char>) -> bool {
+        group_by.and_then(|delimiter| self.range.common_group(&self.prefix, delimiter.try_into().ok()?)).is_some()
+    }
+
     /// Returns whether a page ends at [`SMALL_PAGE_BYTES`], given the bucket's `group_by`.
     pub(crate) fn has_small_pages(&self, group_by: Option<char>) -> bool {
-        let group = || self.range.common_group(&self.prefix, group_by?.try_into().ok()?);
         // The first page of a query may be large, because only a result of one page is exact.
-        let is_read = if self.range.index.is_some() { self.cursor.is_some() } else { group().is_some() };
+        let is_read = if self.range.index.is_some() { self.cursor.is_some() } else { self.is_in_one_group(group_by) };
         self.range.page_size == PageSize::Small || self.limit <= FEW_KEYS && is_read
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quorate::kv::{Lifetime, WriteOptions};
+use quorate::listing::Scan;
 use quorate::{Bucket, ErrorCode, Key, Kv, MockKv, ObjectId};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -12,6 +13,7 @@ use crate::buckets::three_nodes;
 use crate::indexes::{TIMEOUT, assert_fails, open};
 use crate::lists::{gap, listen};
 use crate::raw_http;
+use crate::support::embedded;
 use crate::support::wait::until;
 
 const KEYS: [&str; 7] = ["a", "b/", "b/1", "b/x/1", "b/x/2", "b0", "c/1"];
@@ -116,4 +118,32 @@ async fn pages_counts_and_streams_have_folders() {
 
     mock.leave_gaps(gap());
     assert_eq!(send("GET", "delimiter=/&allow_gaps=true").await["gaps"], json!(gap()));
+}
+
+/// A listing's cost is its requests to replicas, each of which seeks in many partitions, and the keys that it reads.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn folders_cost_no_more_than_their_keys_and_large_ones_far_less() {
+    let nodes = embedded::cluster(2).await;
+    let kv: Arc<dyn Kv> = Arc::new(nodes[0].clone());
+    let handle = open(&kv, "b");
+    let entries = (0..12_000).map(|key| (format!("{}-{:03}/{key}", key / 4000, key / 40), "v"));
+    assert!(handle.put_many(entries).await.iter().all(Result::is_ok));
+
+    let metrics = nodes[0].metrics();
+    let work = || (metrics.lists.asked.get(), metrics.lists.keys.get());
+    let cost = async |scan: Scan, expected: usize| {
+        let before = work();
+        assert_eq!(scan.keys().await.unwrap().len(), expected);
+        (work().0 - before.0, work().1 - before.1)
+    };
+
+    let (requests, keys) = cost(handle.scan(""), 12_000).await;
+    assert!(requests >= 12);
+    for scan in [handle.scan(""), handle.scan("").reverse()] {
+        let small = cost(scan.delimiter("/"), 300).await;
+        assert!(small.0 <= requests && small.1 <= keys, "{small:?} against {requests} requests and {keys} keys");
+    }
+    let large = cost(handle.scan("").delimiter("-"), 3).await;
+    assert!(large.0 <= requests / 2 && large.1 <= keys / 4, "{large:?} against {requests} requests and {keys} keys");
+    embedded::stop(nodes).await;
 }

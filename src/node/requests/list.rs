@@ -35,6 +35,9 @@ pub(super) async fn page(requests: &Requests, bucket: &Bucket, options: ListOpti
     let Some(mut walk) = FolderWalk::new(bucket, &options, page_bytes(requests, bucket, &options))? else {
         return list_keys(requests, bucket, options, mode).await;
     };
+    if options.is_in_one_group(requests.catalog.group_by(bucket)) {
+        walk.confine_to_group();
+    }
 
     let clock = &requests.node.env.clock;
     let began = clock.now();
