@@ -5,14 +5,15 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::header::{ACCEPT, AUTHORIZATION};
+use http::header::{ACCEPT, AUTHORIZATION, HOST};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
 use percent_encoding::percent_decode_str;
 use reqwest::{Method, Url};
 
 use super::retry::Failure;
-use super::transport::Transport;
+use super::transport::{Connection, Transport};
 use super::{is_url_safe, proxy};
 use crate::kv::admin::MEMBER_HEADER;
 use crate::kv::wire::{self, Envelope, ProblemDocument};
@@ -20,10 +21,11 @@ use crate::kv::{
     ContextToken, Counted, Error, ErrorCode, ErrorReason, FloorToken, Lifetime, Outcome, ReadAnswer, ReadOptions,
     RepairMode, SiblingView, Value, WriteAnswer, WriteOptions,
 };
+use crate::platform::env::{Clock, Moment};
 #[cfg(tls)]
 use crate::platform::security::tls::error::{HANDSHAKE_FAILED, TlsError};
 use crate::protocol::quorum::{Explain, Level};
-use crate::protocol::types::{ObjectId, Trace};
+use crate::protocol::types::{Mono, ObjectId, Trace};
 
 /// The options of a request for which the bucket's settings apply, in place of the values in
 /// [`ReadOptions`] or [`WriteOptions`].
@@ -70,6 +72,18 @@ impl<'a> Destination<'a> {
     }
 }
 
+/// The times of one attempt of a call. They become the request's timeout and age only once it has a connection.
+pub(super) struct Timing {
+    /// The time at which the client gives up connecting.
+    pub(super) connect_by: Mono,
+    /// The time by which the node should respond.
+    pub(super) deadline: Mono,
+    /// Whether the request has the `timeout` parameter.
+    pub(super) sends_timeout: bool,
+    /// The start of the call, if an earlier attempt may have applied the write.
+    pub(super) retry_since: Option<Moment>,
+}
+
 /// A successful HTTP response.
 #[derive(Debug)]
 pub(super) struct SuccessResponse {
@@ -100,15 +114,6 @@ impl Request {
     pub(super) fn mark_first_attempt(&mut self) {
         let (name, first) = wire::ATTEMPT;
         self.header(name, first);
-    }
-
-    /// Returns the request for one attempt, with `Quorate-Retry-Age` if it is a retry.
-    pub(super) fn for_attempt(&self, retry_age: Option<Duration>) -> std::borrow::Cow<'_, Self> {
-        let mut request = std::borrow::Cow::Borrowed(self);
-        if let Some(age) = retry_age {
-            request.to_mut().header(wire::RETRY_AGE, age.as_micros().div_ceil(1000).to_string());
-        }
-        request
     }
 
     /// Returns whether this may be a write to the client API. Admin requests name their node, so no balancer moves them.
@@ -238,15 +243,17 @@ pub(super) fn write_request(
 fn encode(
     Destination { url: endpoint, authorization, member }: Destination<'_>,
     request: &Request,
-    time: Option<Duration>,
+    timing: Option<&Timing>,
+    clock: &dyn Clock,
 ) -> Result<http::Request<Full<Bytes>>, http::Error> {
     let mut url = endpoint.clone();
     url.set_path(&format!("{}{}", endpoint.path().trim_end_matches('/'), request.path));
     {
         let mut query = url.query_pairs_mut();
         query.extend_pairs(request.query.iter().map(|(name, value)| (*name, value.as_str())));
-        if let Some(time) = time {
-            query.append_pair("timeout", &format!("{}ms", time.as_millis().max(1)));
+        if let Some(timing) = timing.filter(|timing| timing.sends_timeout) {
+            let millis = timing.deadline.since(clock.now()).as_micros().div_ceil(1000);
+            query.append_pair("timeout", &format!("{}ms", millis.max(1)));
         }
     }
     match url.query() {
@@ -256,7 +263,10 @@ fn encode(
         _ => {}
     }
 
-    let mut builder = http::Request::builder().method(request.method.clone()).uri(url.as_str());
+    let target = url.query().map_or_else(|| url.path().to_owned(), |query| format!("{}?{query}", url.path()));
+    let host = url.host_str().unwrap_or_default();
+    let host = url.port().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"));
+    let mut builder = http::Request::builder().method(request.method.clone()).uri(target).header(HOST, host);
     // A proxy may demand the credentials in the endpoint.
     if !url.username().is_empty() || url.password().is_some() {
         let credentials = format!("{}:{}", url.username(), url.password().unwrap_or_default());
@@ -265,6 +275,10 @@ fn encode(
     }
     for (name, value) in &request.headers {
         builder = builder.header(name.as_str(), value.as_slice());
+    }
+    if let Some(called) = timing.and_then(|timing| timing.retry_since) {
+        let age = request.retry_age.unwrap_or_default().saturating_add(called.elapsed(clock));
+        builder = builder.header(wire::RETRY_AGE, age.as_micros().div_ceil(1000).to_string());
     }
     if let Some(member) = member {
         builder = builder.header(MEMBER_HEADER, member);
@@ -278,30 +292,60 @@ fn encode(
     Ok(built)
 }
 
-/// Sends a request once. `time` is passed to the node as the `timeout` parameter.
+/// Sends a request, and returns the head of the response and its connection.
+async fn exchange(
+    http: &Transport,
+    destination: Destination<'_>,
+    request: &Request,
+    timing: Option<&Timing>,
+) -> Result<(http::Response<Incoming>, Connection), Failure> {
+    let endpoint = destination.url;
+    loop {
+        let idle = http.take_idle(endpoint);
+        let was_idle = idle.is_some();
+        let mut connection = match idle {
+            Some(connection) => connection,
+            None => Box::pin(http.connect(endpoint, timing.map(|timing| timing.connect_by)))
+                .await
+                .map_err(|error| not_sent(endpoint, &error))?,
+        };
+
+        let built = encode(destination, request, timing, &*http.env.clock).map_err(|error| {
+            Failure::Rejected(Error::bad_parameter(format!("cannot build the HTTP request: {error}")))
+        })?;
+        let mut error = match connection.try_send_request(built).await {
+            Ok(response) => return Ok((response, connection)),
+            Err(error) => error,
+        };
+
+        // hyper returns a request of which it has written nothing. A node may close an idle connection at any time.
+        if error.take_message().is_none() {
+            return Err(Failure::NoResponse(format!("{endpoint}: {}", error_chain(&error.into_error()))));
+        }
+        if !was_idle {
+            return Err(not_sent(endpoint, &error.into_error()));
+        }
+    }
+}
+
+fn not_sent(endpoint: &Url, error: &(dyn std::error::Error + 'static)) -> Failure {
+    #[cfg(tls)]
+    if let Some(cause) = TlsError::find(error) {
+        let error = Error::refused(ErrorCode::Unreachable, format!("{endpoint}: {HANDSHAKE_FAILED}: {cause}"));
+        return Failure::NotSent(error.with_reason(ErrorReason::TlsHandshakeFailed));
+    }
+    Failure::NotSent(Error::refused(ErrorCode::Unreachable, format!("{endpoint}: {}", error_chain(error))))
+}
+
+/// Sends a request once. Without `timing`, the caller must limit the time.
 pub(super) async fn send(
     http: &Transport,
     destination: Destination<'_>,
     request: &Request,
-    time: Option<Duration>,
+    timing: Option<&Timing>,
 ) -> Result<SuccessResponse, Failure> {
     let endpoint = destination.url;
-    let built = encode(destination, request, time)
-        .map_err(|error| Failure::Rejected(Error::bad_parameter(format!("cannot build the HTTP request: {error}"))))?;
-    let response = http.request(built).await.map_err(|error| {
-        let not_sent = error.is_connect();
-        #[cfg(tls)]
-        if not_sent && let Some(cause) = TlsError::find(&error) {
-            let error = Error::refused(ErrorCode::Unreachable, format!("{endpoint}: {HANDSHAKE_FAILED}: {cause}"));
-            return Failure::NotSent(error.with_reason(ErrorReason::TlsHandshakeFailed));
-        }
-        let text = format!("{endpoint}: {}", error_chain(&error));
-        if not_sent {
-            Failure::NotSent(Error::refused(ErrorCode::Unreachable, text))
-        } else {
-            Failure::NoResponse(text)
-        }
-    })?;
+    let (response, connection) = exchange(http, destination, request, timing).await?;
 
     let (http::response::Parts { status, headers, .. }, mut incoming) = response.into_parts();
     let mut body = Vec::new();
@@ -313,6 +357,7 @@ pub(super) async fn send(
         }
         body.extend_from_slice(&chunk);
     }
+    http.release(endpoint, connection);
 
     let is_sent_once = proxy::is_sent_once(endpoint, &headers);
     let is_not_modified = status == StatusCode::NOT_MODIFIED && request.query.iter().any(|(name, _)| *name == "wait");

@@ -4,7 +4,7 @@ use std::error::Error;
 
 use http::HeaderValue;
 
-use super::{Client, ClientConfig, ClientError};
+use super::{Client, ClientConfig, ClientError, lookup};
 use crate::platform::env::Env;
 
 /// A builder for a [`Client`] with credentials.
@@ -94,7 +94,7 @@ impl ClientBuilder {
         let trust = trust.transpose().map_err(|error| ClientBuildError::CaFile(error.into()))?;
         #[cfg(not(tls))]
         let trust = None;
-        Ok(Client::with_credentials(self.config, Env::real(), trust, token)?)
+        Ok(Client::with_credentials(self.config, Env::real(), lookup::system_resolver(), trust, token)?)
     }
 }
 

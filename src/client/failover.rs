@@ -9,6 +9,9 @@
 //! If a node has not responded after half the time, the next is tried. A read stays open on the first node, and moves
 //! on sooner if that node is frozen. A write is limited to that half and never moves on sooner, because two nodes
 //! coordinating it at once could each create a version.
+//!
+//! Connecting counts toward the timeout, and a call that gets no connection is not applied. While another node can be
+//! tried, an attempt gets [`CONNECT_TIME`] to connect. That doubles whenever it runs out, so a slow network still connects.
 
 use std::time::Duration;
 
@@ -17,13 +20,13 @@ use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
 use reqwest::Method;
 
-use super::attempt::{Request, SuccessResponse, header};
+use super::attempt::{Request, SuccessResponse, Timing, header};
 use super::retry::{Failure, Retry, RetryDecision};
 use super::target::{Route, Target};
 use super::{Client, Inner, MAX_TIMEOUT};
 use crate::kv::admin::DEGRADED_HEADER;
 use crate::kv::context_read::lacks_replicas;
-use crate::kv::{Error, Outcome, wire};
+use crate::kv::{Error, ErrorCode, Outcome, wire};
 use crate::platform::env::Moment;
 use crate::platform::request::RequestContext;
 use crate::protocol::pacing::Backoff;
@@ -31,6 +34,7 @@ use crate::protocol::types::Mono;
 
 /// Extra time to wait for a response beyond the timeout sent to the node.
 const GRACE: Duration = Duration::from_millis(250);
+const CONNECT_TIME: Duration = Duration::from_secs(1);
 /// An attempt of a read that the caller can do without gets a fifth of the timeout, but at least this long.
 const MIN_OPTIONAL_WAIT: Duration = Duration::from_secs(1);
 /// Further delay after a refusal by a `max_rate`. A node saves up the rate of one second, so this wastes none.
@@ -72,24 +76,37 @@ impl Client {
         let called = Moment::now(&*env.clock);
         let mut targets = self.targets(route, called.mono);
         if self.probes_endpoints {
-            Box::pin(self.put_responder_first(&mut targets)).await;
+            Box::pin(self.put_responder_first(&mut targets, budget)).await;
         }
         let start = env.clock.now();
+        let first_half = budget / 2;
+        let probing_time = start.since(called.mono);
+        if self.probes_endpoints && targets.len() > 1 && probing_time >= budget {
+            return Err(Error::refused(ErrorCode::Unreachable, "no endpoint responded in time"));
+        }
+        budget = budget.saturating_sub(probing_time);
+
         let left = |budget: Duration| budget.saturating_sub(env.clock.now().since(start).saturating_sub(request.wait));
         let is_optional = RequestContext::read(|context| Some(context.is_optional)).unwrap_or(false);
         let longest_attempt =
             if is_optional { (budget / 5).clamp(MIN_OPTIONAL_WAIT, MAX_TIMEOUT) } else { MAX_TIMEOUT };
-        let send = |at: usize, began: Mono, (time, grace): (Duration, Duration), is_retry: bool| {
-            let target = &targets[at];
-            let request = &request;
-            let time = time.clamp(Duration::from_millis(1), longest_attempt);
-            async move {
-                let age = || request.retry_age.unwrap_or_default().saturating_add(called.elapsed(&*env.clock));
-                let sent = target.send(inner, request, timed.then_some(time), is_retry.then(age));
-                let late = |_| Err(Failure::NoResponse(format!("{} did not respond in time", target.url(inner))));
-                (at, began, env.timeout(request.wait + time + grace, sent).await.unwrap_or_else(late))
-            }
-        };
+        let send =
+            |at: usize, began: Mono, (time, grace): (Duration, Duration), connect_time: Duration, is_retry: bool| {
+                let target = &targets[at];
+                let request = &request;
+                let time = time.clamp(Duration::from_millis(1), longest_attempt);
+                let timing = Timing {
+                    connect_by: began + time.min(connect_time),
+                    deadline: began + time,
+                    sends_timeout: timed,
+                    retry_since: is_retry.then_some(called),
+                };
+                async move {
+                    let sent = target.send(inner, request, Some(&timing));
+                    let late = |_| Err(Failure::NoResponse(format!("{} did not respond in time", target.url(inner))));
+                    (at, began, env.timeout(request.wait + time + grace, sent).await.unwrap_or_else(late))
+                }
+            };
         let mut retry = Retry::new(safe, config.max_attempts);
         let reads = request.method == Method::GET;
         let mut started = 0_usize;
@@ -101,6 +118,7 @@ impl Client {
         // Start time of the next attempt. `None` means wait until an in-flight attempt fails.
         let mut next = Some(start);
         let mut rate_refusals = 0;
+        let mut connect_time = CONNECT_TIME;
         loop {
             if next.is_some_and(|at| at <= env.clock.now()) {
                 let is_first = started == 0 && rate_refusals == 0;
@@ -108,14 +126,16 @@ impl Client {
                 let at = started % targets.len();
                 // Reserve time for the nodes not yet tried.
                 let others = safe && started + 1 < targets.len() && retry.may_begin(started + 1);
-                let half = left(budget) / 2;
+                let half = if is_first { first_half.min(left(budget)) } else { left(budget) / 2 };
                 let time = if others && !reads { (half, GRACE.min(half / 4)) } else { (left(budget), GRACE) };
+                let can_move_on = targets.len() > 1 && retry.may_begin(started + 1);
                 let probe = if is_first { probe } else { None };
                 for at in [Some(at), probe].into_iter().flatten() {
                     in_flight.push(send(
                         at,
                         now,
                         time,
+                        if can_move_on { connect_time } else { MAX_TIMEOUT },
                         request.retry_age.is_some() || !reads && retry.may_have_applied(),
                     ));
                     pending.push((at, now));
@@ -174,6 +194,9 @@ impl Client {
                 Err(failure) => failure,
             };
             targets[at].record_failure(inner, &failure, now);
+            if matches!(failure, Failure::NotSent(_)) && now.since(began) >= connect_time {
+                connect_time *= 2;
+            }
             let min = match &failure {
                 Failure::Rejected(error) => error.retry_after.unwrap_or_default(),
                 Failure::NotSent(_) | Failure::NoResponse(_) => Duration::ZERO,

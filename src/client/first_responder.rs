@@ -44,7 +44,7 @@ impl Client {
     }
 
     /// Moves the first target that responds to the front. Later admin requests stay with that node.
-    pub(super) async fn put_responder_first(&self, targets: &mut [Target<'_>]) {
+    pub(super) async fn put_responder_first(&self, targets: &mut [Target<'_>], budget: Duration) {
         let inner @ Inner { env, last_responses, .. } = &*self.inner;
         if targets.len() < 2 || matches!(targets[0], Target::Member(_)) {
             return;
@@ -55,16 +55,19 @@ impl Client {
         if last_responses.of(targets[0].url(inner)).is_some_and(|at| env.clock.now().since(at) < FRESH_FOR) {
             return;
         }
-        if let Ok(Some(first)) =
-            env.timeout(PROBE_TIMEOUT + HEAD_START * targets.len() as u32, self.race(targets)).await
-        {
+
+        // The last probe starts within half the call's timeout.
+        let count = targets.len() as u32;
+        let head_start = HEAD_START.min(budget / 2 / (count - 1));
+        let limit = budget.min(PROBE_TIMEOUT + head_start * count);
+        if let Ok(Some(first)) = env.timeout(limit, self.race(targets, head_start)).await {
             last_responses.record(targets[first].url(inner), env.clock.now());
             targets[..=first].rotate_right(1);
         }
     }
 
-    /// Probes one more target after each failure or [`HEAD_START`], and returns the position of the first to respond.
-    async fn race(&self, targets: &[Target<'_>]) -> Option<usize> {
+    /// Probes one more target after each failure or `head_start`, and returns the position of the first to respond.
+    async fn race(&self, targets: &[Target<'_>], head_start: Duration) -> Option<usize> {
         let mut waiting = targets.iter().enumerate();
         let mut probes = FuturesUnordered::new();
         loop {
@@ -75,7 +78,7 @@ impl Client {
                     None => {}
                     first => return first,
                 },
-                () = self.inner.env.clock.sleep(HEAD_START), if waiting.len() > 0 => {}
+                () = self.inner.env.clock.sleep(head_start), if waiting.len() > 0 => {}
             }
         }
     }

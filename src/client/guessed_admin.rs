@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use reqwest::{Method, Url};
 
-use super::attempt::{self, Destination, Request};
+use super::attempt::{self, Destination, Request, Timing};
 use super::retry::Failure;
 use super::{Client, Inner};
 use crate::kv::{Error, ErrorCode, wire};
@@ -28,7 +28,7 @@ impl Client {
 }
 
 /// Succeeds if a request may be sent to this admin endpoint.
-pub(super) async fn confirm(client: &Inner, admin: &Url) -> Result<(), Failure> {
+pub(super) async fn confirm(client: &Inner, admin: &Url, timing: Option<&Timing>) -> Result<(), Failure> {
     let Some(Confirmed(confirmed)) = client.guessed_admin.get() else { return Ok(()) };
     if confirmed.lock().contains(admin) {
         return Ok(());
@@ -38,7 +38,8 @@ pub(super) async fn confirm(client: &Inner, admin: &Url) -> Result<(), Failure> 
     // An endpoint is an http or https URL, which always has a port.
     let _ = endpoint.set_port(admin.port_or_known_default().map(|port| port.saturating_sub(1)));
     let index = Request::new(Method::GET, ("/".to_owned(), Vec::new()));
-    let get = |url| attempt::send(&client.http, Destination::anonymous(url), &index, None);
+    let timing = timing.map(|timing| Timing { sends_timeout: false, retry_since: None, ..*timing });
+    let get = |url| attempt::send(&client.http, Destination::anonymous(url), &index, timing.as_ref());
     let is_same_node = match get(&endpoint).await {
         Ok(node) if attempt::header(&node, wire::ADMIN_ELSEWHERE).is_none() => {
             let process = |response| Some(attempt::header(response, wire::REQUEST_ID)?.split_once('-')?.0);

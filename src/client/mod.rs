@@ -49,6 +49,7 @@ pub(crate) mod builder;
 mod cache;
 #[cfg(feature = "cli")]
 mod degraded;
+mod dial;
 mod elements;
 mod failover;
 mod first_responder;
@@ -59,6 +60,7 @@ mod identity;
 mod indexes;
 mod lists;
 mod liveness;
+mod lookup;
 mod proxy;
 mod retry;
 mod routing;
@@ -207,14 +209,24 @@ impl Client {
     /// Creates a client without connecting. `env` supplies the clock, and randomness for idempotency keys and backoff.
     #[doc(hidden)]
     pub fn new(config: ClientConfig, env: Env) -> Result<Self, ClientError> {
-        Self::with_credentials(config, env, None, None)
+        Self::with_credentials(config, env, lookup::system_resolver(), None, None)
+    }
+
+    /// Like [`Client::new`], with a blocking function in place of the system's resolver.
+    #[doc(hidden)]
+    pub fn with_resolver(
+        config: ClientConfig,
+        resolver: impl Fn(&str) -> std::io::Result<Vec<std::net::SocketAddr>> + Send + Sync + 'static,
+    ) -> Result<Self, ClientError> {
+        Self::with_credentials(config, Env::real(), Arc::new(resolver), None, None)
     }
 
     /// Creates a client. Without `trust`, it loads the system's CAs if it needs any.
     fn with_credentials(
         config: ClientConfig,
         env: Env,
-        trust: transport::Trust,
+        resolver: lookup::Resolver,
+        trust: dial::Trust,
         authorization: Option<HeaderValue>,
     ) -> Result<Self, ClientError> {
         let nodes = parse_endpoints(&config.endpoints)?;
@@ -231,8 +243,9 @@ impl Client {
         } else {
             trust
         };
+        let dialer = dial::Dialer::new(nodes.iter().chain(&admin), resolver, trust, env.clone());
         let inner = Inner {
-            http: transport::new(env.clone(), trust),
+            http: transport::Transport::new(dialer, env.clone()),
             health: Health::new(nodes.len(), env.clock.now()),
             liveness: nodes.iter().map(|_| Liveness::default()).collect(),
             endpoints: nodes,
@@ -467,7 +480,7 @@ impl Client {
         let mut best: Option<Error> = None;
         let mut targets: Vec<_> = self.inner.admin.iter().map(target::Target::Admin).collect();
         if self.probes_endpoints {
-            Box::pin(self.put_responder_first(&mut targets)).await;
+            Box::pin(self.put_responder_first(&mut targets, self.inner.config.admin_timeout)).await;
         }
         for target in &targets {
             match operation(std::slice::from_ref(target.url(&self.inner))).await {

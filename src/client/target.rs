@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use reqwest::Url;
 
-use super::attempt::{self, Destination, Request, SuccessResponse};
+use super::attempt::{self, Destination, Request, SuccessResponse, Timing};
 use super::liveness::{PROBE_DELAY, WAITING_PROBE_DELAY};
 use super::retry::Failure;
 use super::routing::{Member, identity_request};
-use super::{Client, Inner};
+use super::{Client, Inner, MAX_TIMEOUT};
 use crate::kv::admin::STALLING_HEADER;
 use crate::kv::{Error, ErrorCode};
 use crate::protocol::types::{Mono, ObjectId};
@@ -65,32 +65,36 @@ impl Target<'_> {
         }
     }
 
-    /// Sends a request once. `time` is passed to the node as the `timeout` parameter.
+    /// Sends a request once. Without `timing`, the caller must limit the time.
     pub(super) async fn send(
         &self,
         client: &Inner,
         request: &Request,
-        mut time: Option<Duration>,
-        mut retry_age: Option<Duration>,
+        timing: Option<&Timing>,
     ) -> Result<SuccessResponse, Failure> {
+        let now = client.env.clock.now();
+        let left = timing.map_or(MAX_TIMEOUT, |timing| timing.deadline.since(now));
+        let not_sent = |detail: String| Failure::NotSent(Error::refused(ErrorCode::Unreachable, detail));
+
         if let Self::Admin(url) = self {
-            Box::pin(super::guessed_admin::confirm(client, url)).await?;
+            let confirmed =
+                client.env.timeout(left, Box::pin(super::guessed_admin::confirm(client, url, timing))).await;
+            confirmed.map_err(|_| not_sent(format!("{url} did not respond in time")))??;
         }
         let Self::Member(member) = self else {
-            let request = request.for_attempt(retry_age);
-            return attempt::send(&client.http, client.destination(self.url(client)), &request, time).await;
+            return attempt::send(&client.http, client.destination(self.url(client)), request, timing).await;
         };
-        let began = client.env.clock.now();
-        if !member.has_responded_recently(began) {
-            if !client.env.timeout(IDENTITY_TIMEOUT, Box::pin(member.has_identity(client))).await.unwrap_or(false) {
-                let detail = format!("{}: the member {:?} is no longer serving there", member.url, member.name);
-                return Err(Failure::NotSent(Error::refused(ErrorCode::Unreachable, detail)));
+
+        if !member.has_responded_recently(now) {
+            let identified = client.env.timeout(IDENTITY_TIMEOUT.min(left), Box::pin(member.has_identity(client)));
+            if !identified.await.unwrap_or(false) {
+                return Err(not_sent(format!(
+                    "{}: the member {:?} is no longer serving there",
+                    member.url, member.name
+                )));
             }
-            let delay = client.env.clock.now().since(began);
-            time = time.map(|time| time.saturating_sub(delay));
-            retry_age = retry_age.map(|age| age.saturating_add(delay));
         }
-        attempt::send(&client.http, member.destination(client), &request.for_attempt(retry_age), time).await
+        attempt::send(&client.http, member.destination(client), request, timing).await
     }
 
     /// Completes if the node stops responding. Poll it only while a request to the node is waiting.

@@ -1,113 +1,88 @@
-//! The client's connections.
+//! The client's pool of HTTP/1 connections.
 //!
-//! Each closes with a reset. After an ordinary close, the kernel keeps sending a request that the client has abandoned, so
-//! it could arrive long after its retry. `reqwest` gives no access to its sockets, so this module uses hyper's pool.
+//! A caller takes a connection before it builds its request. So it knows whether it has sent anything, and the request's
+//! timeout and retry age include the time that connecting took. The pools of `reqwest` and hyper allow neither.
 
-use std::error::Error;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::Uri;
+use futures_util::FutureExt as _;
 use http_body_util::Full;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tower_service::Service;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::rt::Executor as _;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use reqwest::Url;
 
-use crate::platform::env::{BoxFuture, Env};
+use super::dial::Dialer;
+use crate::platform::env::Env;
+use crate::protocol::types::Mono;
+use crate::protocol::types::sync::Mutex;
 
-/// Time after which an unused connection is closed.
+/// Time after which an unused connection is not used again. A node closes it later.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time to connect, including the TLS handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Interval of TCP's probes, which keep a NAT from forgetting a request that waits for a change.
-const KEEPALIVE: Duration = Duration::from_secs(15);
 
-/// A pool of HTTP/1 connections.
-pub(super) type Transport = Client<Connector, Full<Bytes>>;
+/// An open connection. Dropping it resets the socket.
+pub(super) type Connection = SendRequest<Full<Bytes>>;
 
-/// The certificates that the client trusts, or `None` if no endpoint uses HTTPS.
-#[cfg(tls)]
-pub(super) type Trust = Option<rustls::ClientConfig>;
-#[cfg(not(tls))]
-pub(super) type Trust = Option<std::convert::Infallible>;
-
-type ConnectError = Box<dyn Error + Send + Sync>;
-
-#[cfg_attr(not(tls), expect(unused_variables, reason = "only TLS has certificates"))]
-pub(super) fn new(env: Env, trust: Trust) -> Transport {
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    // This divides the time among a name's addresses.
-    tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-    tcp.set_keepalive(Some(KEEPALIVE));
-    tcp.set_keepalive_interval(Some(KEEPALIVE));
-    tcp.set_keepalive_retries(Some(3));
-
-    let connector = Connector {
-        tcp,
-        #[cfg(tls)]
-        tls: trust.map(|config| std::sync::Arc::new(config).into()),
-        env,
-    };
-    Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT).build(connector)
+pub(super) struct Transport {
+    dialer: Dialer,
+    /// Each node's unused connections with the time of their release, oldest first.
+    idle: Mutex<BTreeMap<Url, VecDeque<(Mono, Connection)>>>,
+    pub(super) env: Env,
 }
 
-/// A connection with or without TLS.
-pub(super) trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Socket for T {}
-
-impl Connection for Box<dyn Socket> {
-    fn connected(&self) -> Connected {
-        Connected::new()
+impl Transport {
+    pub(super) fn new(dialer: Dialer, env: Env) -> Self {
+        Self { dialer, idle: Mutex::default(), env }
     }
-}
 
-#[derive(Clone)]
-pub(super) struct Connector {
-    tcp: HttpConnector,
-    #[cfg(tls)]
-    tls: Option<tokio_rustls::TlsConnector>,
-    env: Env,
-}
+    /// Takes the connection to a node that was used last.
+    pub(super) fn take_idle(&self, url: &Url) -> Option<Connection> {
+        let now = self.env.clock.now();
+        let mut idle = self.idle.lock();
+        let connections = idle.get_mut(url)?;
+        while connections.pop_front_if(|(released, _)| now.since(*released) >= IDLE_TIMEOUT).is_some() {}
 
-impl Connector {
-    async fn connect(mut self, uri: Uri) -> Result<Box<dyn Socket>, ConnectError> {
-        let stream = self.tcp.call(uri.clone()).await?.into_inner();
-        socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
-        if uri.scheme_str() != Some("https") {
-            return Ok(Box::new(stream));
+        // If a node has responded early, the connection can still be sending the request's body.
+        let ready = connections.iter().rposition(|(_, connection)| connection.is_ready())?;
+        connections.remove(ready).map(|(_, connection)| connection)
+    }
+
+    /// Opens a connection. Fails at `deadline`, if there is one.
+    pub(super) async fn connect(&self, url: &Url, deadline: Option<Mono>) -> io::Result<Connection> {
+        self.drop_unusable();
+
+        let connecting = async {
+            let socket = TokioIo::new(self.dialer.dial(url).await?);
+            let (mut connection, driver) = http1::handshake(socket).await.map_err(io::Error::other)?;
+            // The request in flight gets the driver's error.
+            TokioExecutor::new().execute(driver.map(drop));
+            connection.ready().await.map_err(io::Error::other)?;
+            Ok::<Connection, io::Error>(connection)
+        };
+        let Some(deadline) = deadline else { return connecting.await };
+        let connected = self.env.timeout(deadline.since(self.env.clock.now()), connecting).await;
+        connected.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "timed out while connecting")))
+    }
+
+    /// Keeps a connection whose response has been read to its end.
+    pub(super) fn release(&self, url: &Url, connection: Connection) {
+        let released = (self.env.clock.now(), connection);
+        let mut idle = self.idle.lock();
+        match idle.get_mut(url) {
+            Some(connections) => connections.push_back(released),
+            None => drop(idle.insert(url.clone(), [released].into())),
         }
-
-        #[cfg(tls)]
-        if let Some(tls) = self.tls {
-            let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-            return Ok(Box::new(tls.connect(host.try_into()?, stream).await?));
-        }
-        Err("the client trusts no CA, because none of its endpoints uses https".into())
-    }
-}
-
-impl Service<Uri> for Connector {
-    type Response = TokioIo<Box<dyn Socket>>;
-    type Error = ConnectError;
-    type Future = BoxFuture<'static, Result<Self::Response, ConnectError>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ConnectError>> {
-        self.tcp.poll_ready(cx).map_err(Into::into)
     }
 
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        let env = self.env.clone();
-        let connecting = self.clone().connect(uri);
-        Box::pin(async move {
-            let connected = env.timeout(CONNECT_TIMEOUT, connecting).await;
-            connected.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?.map(TokioIo::new)
-        })
+    /// Drops the closed and expired connections of all nodes, of which some may have left.
+    fn drop_unusable(&self) {
+        let now = self.env.clock.now();
+        self.idle.lock().retain(|_, connections| {
+            connections.retain(|(released, connection)| !connection.is_closed() && now.since(*released) < IDLE_TIMEOUT);
+            !connections.is_empty()
+        });
     }
 }

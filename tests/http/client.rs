@@ -24,13 +24,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::support::embedded;
 
-struct Node {
+pub(crate) struct Node {
     kv: Arc<MockKv>,
-    url: String,
+    pub(crate) url: String,
     admin: String,
 }
 
-async fn node(tasks: &Tasks) -> Node {
+pub(crate) async fn node(tasks: &Tasks) -> Node {
     let env = Env { tasks: tasks.clone(), ..Env::real() };
     let node = embedded::single().await;
     let (kv, metrics) = (Arc::new(MockKv::default()), node.metrics());
@@ -94,7 +94,7 @@ fn client(endpoints: Vec<String>, change: impl FnOnce(&mut ClientConfig)) -> Cli
     Client::new(config, Env::real()).unwrap().without_routing()
 }
 
-fn id(key: &[u8]) -> ObjectId {
+pub(crate) fn id(key: &[u8]) -> ObjectId {
     ObjectId::new(Bucket::new("b").unwrap(), Key::new(key.to_vec()).unwrap())
 }
 

@@ -14,6 +14,8 @@ mod buckets;
 #[cfg(feature = "client")]
 mod client;
 mod cluster;
+#[cfg(feature = "client")]
+mod connecting;
 mod console;
 #[cfg(feature = "client")]
 mod expiry;

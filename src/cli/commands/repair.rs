@@ -8,7 +8,7 @@ use comfy_table::Cell;
 
 use crate::cli::support::connect::{NodeResponse, TargetNodes};
 use crate::cli::support::output::{
-    Failure, OutputStyle, confirm, note, print_as, progress_bar, shorten_error, size, state_cell, table,
+    Failure, OutputStyle, confirm, note, print_as, progress_bar, size, state_cell, table,
 };
 use crate::client::Client;
 use crate::kv::admin::layouts::OperationView;
@@ -116,7 +116,7 @@ pub(super) async fn repair(args: RepairArgs) -> Result<(), Failure> {
     let describe_failure = |one: &NodeResponse<OperationView>| {
         let reason = match &one.body {
             Some(operation) if operation.state == "done" => return None,
-            Some(operation) => operation.error.as_deref().map_or_else(|| operation.state.clone(), shorten_error),
+            Some(operation) => operation.error.as_ref().unwrap_or(&operation.state).clone(),
             None => one.unreached.clone().unwrap_or_default(),
         };
         Some(format!("{}: {reason}", one.node))

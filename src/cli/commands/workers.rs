@@ -6,7 +6,7 @@ use comfy_table::Cell;
 use crate::cli::support::connect::{NodeResponse, TargetNodes, report_unreachable};
 use crate::cli::support::node_views;
 use crate::cli::support::output::{
-    Failure, Format, OutputStyle, format_timestamp, note, print_as, print_json, shorten_error, size, state_cell, table,
+    Failure, Format, OutputStyle, format_timestamp, note, print_as, print_json, size, state_cell, table,
 };
 use crate::kv::admin::{ScrubView, WorkerCommand, WorkerView, WorkersView};
 use crate::platform::env::join::join_all;
@@ -132,7 +132,7 @@ fn render(responses: &[NodeResponse<WorkersView>], wide: bool, paint: OutputStyl
         if let Some(error) = &worker.error {
             let at =
                 worker.error_at.as_ref().map_or_else(String::new, |at| format!(" at {}", format_timestamp(Some(at))));
-            let line = format!("{} {} last failed{at}: {}", view.node, worker.name, shorten_error(error));
+            let line = format!("{} {} last failed{at}: {error}", view.node, worker.name);
             below.push(paint.wrapped(&line, 0));
         }
     }

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::args::{AdminArgs, ConnectionArgs, DEFAULT_ENDPOINT};
 use super::credentials::unreadable_token;
-use super::output::{Exit, Failure, shorten_error, warn};
+use super::output::{Exit, Failure, warn};
 use super::text_file;
 use crate::cli::config::host_port;
 use crate::client::{Client, ClientBuildError, ClientBuilder, ClientConfig, ClientError};
@@ -232,7 +232,7 @@ impl<T> NodeResponse<T> {
 
     /// Records that the query to `node` failed.
     pub(crate) fn failure(node: &str, reason: &impl std::fmt::Display) -> Self {
-        Self { node: node.to_owned(), body: None, unreached: Some(shorten_error(&reason.to_string())) }
+        Self { node: node.to_owned(), body: None, unreached: Some(reason.to_string()) }
     }
 }
 

@@ -242,13 +242,7 @@ fn describe_error(error: &Error) -> String {
         Some(reason @ (OriginFailed | RateLimited | BucketFull | Protected)) => reason.name(),
         _ => error.code.as_str().to_owned(),
     };
-    format!("{code}: {}", escape::field(&shorten_error(&error.detail)))
-}
-
-/// Strips the HTTP client's uninformative prefixes from an error chain.
-pub(crate) fn shorten_error(error: &str) -> String {
-    let links = ["client error (Connect): ", "tcp connect error: "];
-    links.iter().fold(error.to_owned(), |error, link| error.replace(link, ""))
+    format!("{code}: {}", escape::field(&error.detail))
 }
 
 /// Writes to stdout. A closed pipe, as with `| head`, is not an error.
@@ -497,13 +491,11 @@ mod tests {
     }
 
     #[test]
-    fn formats_sizes_and_shortens_error_chains() {
+    fn formats_sizes() {
         let sizes = [(0, "0 B"), (1023, "1023 B"), (76_500, "74.7 KiB"), (64 << 20, "64 MiB"), (3 << 40, "3 TiB")];
         for (bytes, text) in sizes {
             assert_eq!(size(bytes), text);
         }
-        let chain = "http://a:1/: client error (Connect): tcp connect error: refused";
-        assert_eq!(shorten_error(chain), "http://a:1/: refused");
     }
 
     #[test]

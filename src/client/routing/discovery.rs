@@ -101,7 +101,7 @@ impl Client {
 
     async fn fetch_table(&self, target: &Target<'_>) -> Result<RoutingTable, FetchError> {
         let request = table_request();
-        match self.inner.env.timeout(TIMEOUT, target.send(&self.inner, &request, None, None)).await {
+        match self.inner.env.timeout(TIMEOUT, target.send(&self.inner, &request, None)).await {
             Ok(Ok(response)) => decode_json(&response).map_err(|_| FetchError::Unsupported),
             Ok(Err(Failure::Rejected(error))) if !is_worth_retrying(&error) => Err(FetchError::Unsupported),
             _ => Err(FetchError::Unavailable),
