@@ -502,6 +502,17 @@ build_optimised_quorate() {
   quorate=$(cd "$CARGO_TARGET_DIR" && pwd)/release/quorate
 }
 
+# Installs the TypeScript client's compiler and linter in $TOOLS/clients/typescript/node_modules.
+need_typescript_tools() {
+  local installed=$TOOLS/clients/typescript source=clients/typescript
+  if cmp -s "$source/package-lock.json" "$installed/installed-lock.json"; then return; fi
+
+  mkdir -p "$installed"
+  cp "$source"/{package.json,package-lock.json,.npmrc} "$installed"
+  (cd "$installed" && npm ci --ignore-scripts --no-audit --no-fund >&2)
+  cp "$source/package-lock.json" "$installed/installed-lock.json"
+}
+
 # Runs a program in clients/python/benches with the checkout's Python client, and passes it a binary. $1: the program. Then:
 # optionally `--quorate FILE`, and the program's own options.
 run_python_bench() {

@@ -1,10 +1,10 @@
 """Compares the client's put with a raw PUT: latency across two regions, and the nodes' CPU on one machine.
 
-`scripts/bench clients` runs it. The cases take turns, so each round gives one ratio.
+`scripts/bench clients put` runs it. The cases take turns, so each round gives one ratio.
 """
 
 import argparse
-import os
+import ctypes
 import statistics
 import subprocess
 import time
@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
-from pathlib import Path
 
 import httpx
 
@@ -86,8 +85,11 @@ def is_ready(endpoint: str) -> bool:
 
 
 def cpu_seconds(pid: int) -> float:
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    """Returns a process's CPU time. That in `/proc` has steps of 10 ms."""
+    clock = ctypes.c_int()
+    if ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
+        raise ProcessLookupError(pid)
+    return time.clock_gettime(clock.value)
 
 
 def create_keys(put: Put, count: int) -> dict[str, str | None]:
