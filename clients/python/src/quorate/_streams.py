@@ -3,7 +3,6 @@
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 from typing import Any, Generic, TypedDict, TypeVar
 
 from . import _wire as wire
@@ -114,9 +113,8 @@ def _page_query(prefix: Key, options: dict[str, Any], *, values: bool) -> dict[s
 
 def decode_entries(items: list[Document], codec: Codec[T], explain: Explain | None = None) -> list[Entry[T]]:
     def decode(item: Document) -> Entry[T]:
-        key_b64 = item.get("key_b64") or wire.encode_key(item["key"])
-        entry = wire.decode_entry(key_b64, item.get("values") or [], item["etag"], codec)
-        return replace(entry, context=item.get("context"), explain=explain)
+        key = wire.decode_key(item["key_b64"]) if "key_b64" in item else item["key"]
+        return wire.decode_entry(key, item.get("values") or [], item["etag"], codec, item.get("context"), explain)
 
     return [decode(item) for item in items]
 

@@ -66,7 +66,7 @@ def _send(
             if "value" in state:
                 state["value_b64"] = wire.to_base64(state["value"].encode())
             siblings = [state] if result["etag"] else []
-            entry = wire.decode_entry(document["key_b64"], siblings, result["etag"], bucket.codec)
+            entry = wire.decode_entry(wire.decode_key(document["key_b64"]), siblings, result["etag"], bucket.codec)
             entries.append(replace(entry, explain=explain))
         return entries
 

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from ._codecs import Codec, encode_json
 from ._errors import ErrorCode, ErrorReason, Failure
-from ._explain import decode_explain
+from ._explain import Explain, decode_explain
 from ._http import Response
 from ._operations import Duration, Key, Operation
 from ._proxy import advice
@@ -186,7 +186,14 @@ def object_request(bucket: str, document: Document) -> Request:
     return request
 
 
-def decode_entry(key_b64: str, siblings: list[Document], etag: str | None, codec: Codec[T]) -> Entry[T]:
+def decode_entry(
+    key: Key,
+    siblings: list[Document],
+    etag: str | None,
+    codec: Codec[T],
+    context: str | None = None,
+    explain: Explain | None = None,
+) -> Entry[T]:
     live = [
         Sibling(
             from_base64(sibling["value_b64"]) if "value_b64" in sibling else sibling["value"].encode(),
@@ -199,11 +206,11 @@ def decode_entry(key_b64: str, siblings: list[Document], etag: str | None, codec
         if not sibling.get("deleted")
     ]
     has_delete = 0 < len(live) < len(siblings)
-    return Entry(decode_key(key_b64), live, etag if live else None, has_concurrent_delete=has_delete)
+    return Entry(key, live, etag if live else None, context, explain=explain, has_concurrent_delete=has_delete)
 
 
 def decode_read(key_b64: str, body: Document, codec: Codec[T]) -> ReadResult[T]:
-    entry = decode_entry(key_b64, body["siblings"], body.get("etag"), codec)
+    entry = decode_entry(decode_key(key_b64), body["siblings"], body.get("etag"), codec)
     fields: Document = vars(entry) | {"context": body["context"], "explain": decode_explain(body.get("explain"))}
     return ReadResult(**fields)
 
