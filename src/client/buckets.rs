@@ -1,6 +1,6 @@
 //! Client methods for bucket administration.
 //!
-//! A change with an unknown outcome is not retried: its `If-Match` tag may be stale, and a second purge would delete
+//! Except for an ensure, a change with an unknown outcome is not retried: its `If-Match` tag may be stale, and a second purge would delete
 //! newer writes.
 
 use std::time::Duration;
@@ -13,10 +13,8 @@ use serde_json::Value;
 use super::Client;
 use super::attempt::{Request, SuccessResponse};
 use super::target::Route;
-use crate::kv::admin::{BucketDetails, BucketList, BucketView, Precondition, PurgeOptions};
-use crate::kv::ensure::CONFIRM_TIMEOUT;
+use crate::kv::admin::{BucketDetails, BucketList, BucketView, EnsuredBucket, Precondition, PurgeOptions};
 use crate::kv::{Error, ErrorCode, Outcome};
-use crate::platform::request::RequestContext;
 use crate::protocol::types::Bucket;
 
 impl Client {
@@ -72,12 +70,25 @@ impl Client {
         self.send_bucket_request(Request::new(Method::GET, (path(bucket, "")?, Vec::new())), timeout).await
     }
 
-    /// Returns the settings that a majority of the members has. If none responds, each endpoint is tried only once.
-    pub(super) async fn confirmed_bucket_details(&self, bucket: &Bucket) -> Result<BucketDetails, Error> {
-        let request = Request::new(Method::GET, (path(bucket, "")?, vec![("confirm", "true".into())]));
-        let context = RequestContext { is_optional: true, ..RequestContext::current() };
-        // An attempt of an optional read gets a fifth of the time.
-        context.scope(self.send_bucket_request(request, 5 * CONFIRM_TIMEOUT)).await
+    /// Sends the request that ensures the `named` settings. It fails instead of being unconfirmed if `confirm` is set.
+    pub(super) async fn patch_bucket(
+        &self,
+        bucket: &Bucket,
+        named: &Value,
+        confirm: bool,
+        timeout: Duration,
+    ) -> Result<EnsuredBucket, Error> {
+        let query = Vec::from_iter(confirm.then(|| ("confirm", "true".to_owned())));
+        let mut request = Request::new(Method::PATCH, (path(bucket, "")?, query));
+        request.json(named.to_string().into_bytes());
+
+        let answer = self.execute(Route::AnyNode, request, timeout, true, true).await?;
+        let ensured: EnsuredBucket = decode(&answer, Outcome::Applied)?;
+        let placement = ensured.details.placement.as_ref().filter(|_| answer.is_created);
+        if let Some(warning) = placement.and_then(|placement| placement.warning.as_ref()) {
+            tracing::warn!("{warning}");
+        }
+        Ok(ensured)
     }
 
     /// Creates or updates a bucket. `document` holds its complete settings; most omitted ones revert to the cluster
@@ -155,10 +166,14 @@ impl Client {
     async fn send_bucket_request<T: DeserializeOwned>(&self, request: Request, timeout: Duration) -> Result<T, Error> {
         let safe = request.method == Method::GET;
         let answer: SuccessResponse = self.execute(Route::AnyNode, request, timeout, safe, true).await?;
-        let outcome = if safe { Outcome::NotApplied } else { Outcome::Applied };
-        let malformed = |error| Error::new(ErrorCode::Internal, outcome, format!("invalid response body: {error}"));
-        serde_json::from_slice(&answer.body).map_err(malformed)
+        decode(&answer, if safe { Outcome::NotApplied } else { Outcome::Applied })
     }
+}
+
+/// Decodes the response to a request that has had this `outcome`.
+fn decode<T: DeserializeOwned>(answer: &SuccessResponse, outcome: Outcome) -> Result<T, Error> {
+    let malformed = |error| Error::new(ErrorCode::Internal, outcome, format!("invalid response body: {error}"));
+    serde_json::from_slice(&answer.body).map_err(malformed)
 }
 
 fn add_precondition(request: &mut Request, guard: &Precondition) {

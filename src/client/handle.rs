@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use super::retry::{include_earlier_attempts, is_worth_retrying};
 use super::{Client, ClientConfig, ClientError};
 use crate::kv::defaults::{CONFIGURE_TIMEOUT, accept_repeat, replace_any};
-use crate::kv::ensure::ensure;
-use crate::kv::{BucketDefaults, BucketHandle, Confirmation, Error, HandleError};
+use crate::kv::ensure::CONFIRM_TIMEOUT;
+use crate::kv::{BucketDefaults, BucketHandle, Confirmation, Error, ErrorCode, HandleError, Outcome};
 use crate::platform::env::Env;
+use crate::platform::request::RequestContext;
 use crate::protocol::types::{Bucket, parse};
 
 impl Client {
@@ -50,10 +52,30 @@ impl Client {
         bucket: &Bucket,
         named: &serde_json::Value,
     ) -> Result<Confirmation, Error> {
-        let write = |settings, guard| async move {
-            self.set_bucket(bucket, &settings, &guard, CONFIGURE_TIMEOUT).await.map(drop)
+        let may_pass = |error: &Error| {
+            is_worth_retrying(error) || error.code == ErrorCode::Undecided || error.retry_after.is_some()
         };
-        let read_confirmed = || self.confirmed_bucket_details(bucket);
-        ensure(&self.inner.env, named, read_confirmed, || self.bucket_details(bucket, CONFIGURE_TIMEOUT), write).await
+
+        // A frozen node holds a request for half of its time, so the first gets only a part of the whole.
+        let deadline = self.inner.env.deadline_in(CONFIGURE_TIMEOUT);
+        let ensured = match self.patch_bucket(bucket, named, false, CONFIGURE_TIMEOUT / 3).await {
+            Err(first) if may_pass(&first) => {
+                self.patch_bucket(bucket, named, false, deadline.left()).await.map_err(|mut error| {
+                    include_earlier_attempts(&mut error, first.outcome != Outcome::NotApplied, false);
+                    error
+                })?
+            }
+            result => result?,
+        };
+        if ensured.confirmed || self.inner.config.endpoints.len() == 1 {
+            return Ok(Confirmation::of(ensured.confirmed));
+        }
+
+        // Another endpoint may reach a majority. An optional request tries each once, for a fifth of its time.
+        let context = RequestContext { is_optional: true, ..RequestContext::current() };
+        match context.scope(self.patch_bucket(bucket, named, true, 5 * CONFIRM_TIMEOUT)).await {
+            Err(error) if may_pass(&error) => Ok(Confirmation::Unconfirmed),
+            result => result.map(|_| Confirmation::Confirmed),
+        }
     }
 }

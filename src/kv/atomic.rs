@@ -196,6 +196,13 @@ impl Error {
         }
         self.context.as_ref()?.0.parse().ok()
     }
+
+    /// Returns the value that has [that version](Self::current_version). It can be missing although the key has one: above
+    /// 16 KiB, without the read right, in a batch or transaction, or on a retry. Read the key then.
+    #[must_use]
+    pub fn current_value(&self) -> Option<&SiblingView> {
+        self.current.as_deref()
+    }
 }
 
 pub(super) fn context_of(applied: &Applied) -> ContextToken {
@@ -304,14 +311,18 @@ impl WriteRequest {
 
         let output = applied.output.clone().map_err(|rejection| rejection_error(&self.id, rejection, &applied))?;
         let returns_body = self.returns_value();
-        let value = if self.patch.is_some() { Some(counter(output)) } else { self.value };
         let view = |value| sibling_view(value, applied.version, now, applied.expires_at);
+        let shown = match self.patch {
+            Some(Patch::Touch) => applied.entry_view(),
+            Some(_) => Some(view(counter(output))),
+            None => self.value.map(view),
+        };
         Ok(WriteAnswer {
             context: Some(context_of(&applied)),
             floor: FloorToken(FLOOR.to_owned()),
             etag: applied.version.into(),
             sibling_count: 1,
-            siblings: returns_body.then(|| value.map(view).into_iter().collect()),
+            siblings: returns_body.then(|| shown.into_iter().collect()),
             expires_at: applied.expires_at,
             replayed: applied.replayed,
             counted,
@@ -336,6 +347,11 @@ fn sibling_view(value: Value, version: Version, written_at: Wall, expires_at: Op
 }
 
 impl Applied {
+    fn entry_view(&self) -> Option<SiblingView> {
+        let entry = self.entry.as_ref()?;
+        Some(sibling_view(value_of(entry.clone()), self.version, entry.written_at, entry.expires_at))
+    }
+
     /// Returns whether the operation was evaluated and rejected, which a linearizable key records under an idempotency key.
     pub(crate) fn is_recorded_rejection(&self) -> bool {
         use Rejection::{ConditionFailed, NotAnInteger, Overflow, ValueTooLarge};
@@ -387,7 +403,8 @@ pub(super) fn rejection_error(id: &ObjectId, rejection: Rejection, applied: &App
                 format!("the condition does not hold: {id} has no value")
             };
             let context = Some(Box::new(context_of(applied)));
-            Error { context, ..Error::refused(ErrorCode::PreconditionFailed, detail) }
+            let current = applied.entry_view().map(Box::new);
+            Error { context, current, ..Error::refused(ErrorCode::PreconditionFailed, detail) }
         }
         Rejection::NotAnInteger => {
             invalid(format!("cannot increment {id}: its value is not a decimal integer"), ErrorReason::NotAnInteger)

@@ -1,25 +1,20 @@
-//! Changes some of a bucket's settings and keeps the others, by a read and a write with its ETag. Of concurrent
-//! writes with one ETag at most one succeeds, and the others start again.
-//!
-//! A node that is cut off may have outdated settings. The node therefore first fetches them from a majority. If it cannot,
-//! its own decide, so that an application can start, and the result is unconfirmed.
+//! Merges the settings that a request names with those of a bucket, and compares the two. `node::buckets::ensure` has the
+//! requests.
 
 use std::time::Duration;
 
+use serde::Deserialize;
 use serde_json::{Map, Value};
 use tracing::warn;
 
-use super::admin::{BucketDetails, Precondition, Setting, SettingForm};
-use super::defaults::CONFIGURE_TIMEOUT;
-use super::{Error, ErrorCode};
-use crate::platform::env::Env;
-use crate::protocol::pacing::Backoff;
+use super::Error;
+use super::admin::{Setting, SettingForm};
 use crate::protocol::types::{Bucket, json, parse};
 
-/// Pause before the next attempt, after another client's write has come first.
-const CONFLICT_BACKOFF: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_millis(500) };
 /// Longest time for which a node waits for a majority to confirm its settings. It delays an application's start.
 pub(crate) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+/// The field of a request that lists the settings to reset.
+const RESET: &str = "reset";
 
 pub(crate) type Settings = Map<String, Value>;
 
@@ -35,6 +30,10 @@ pub enum Confirmation {
 }
 
 impl Confirmation {
+    pub(crate) const fn of(is_confirmed: bool) -> Self {
+        if is_confirmed { Self::Confirmed } else { Self::Unconfirmed }
+    }
+
     /// Logs an unconfirmed result, for the methods that cannot return it.
     pub(crate) fn log(self, bucket: &Bucket) {
         if self == Self::Unconfirmed {
@@ -43,23 +42,49 @@ impl Confirmation {
     }
 }
 
-/// Adds the `named` settings to a bucket's `own`. A null resets a setting or a region's count.
+/// Applies a request to a bucket's `own` settings: first its list `reset`, and then the `named` ones. A null also resets a
+/// setting or a region's count.
 pub(crate) fn merge(mut own: Settings, named: &Value) -> Result<Settings, Error> {
-    let invalid = || Error::bad_parameter("invalid bucket settings: expected a JSON object");
-    for (name, value) in named.as_object().ok_or_else(invalid)? {
+    let invalid = |expected| Error::bad_parameter(format!("invalid bucket settings: expected {expected}"));
+    let named = named.as_object().ok_or_else(|| invalid("a JSON object"))?;
+
+    let listed = named.get(RESET).map(Vec::<String>::deserialize).transpose();
+    for name in listed.map_err(|_| invalid("a list of setting names in reset"))?.unwrap_or_default() {
+        match name.strip_prefix("regions.") {
+            Some(region) => set_region(&mut own, region, &Value::Null),
+            None => reset(&mut own, &name),
+        }
+    }
+
+    for (name, value) in named {
         match (name.as_str(), value) {
-            ("regions", Value::Object(_)) => {
-                let regions = own.get(name).and_then(Value::as_object).cloned().unwrap_or_default();
-                own.insert(name.clone(), merge(regions, value)?.into())
-            }
-            (_, Value::Null) => match Setting::named(name).and_then(Setting::off) {
-                Some(off) if own.contains_key(name) => own.insert(name.clone(), off),
-                _ => own.remove(name),
-            },
-            _ => own.insert(name.clone(), value.clone()),
-        };
+            (RESET, _) => {}
+            ("regions", Value::Object(counts)) => counts.iter().for_each(|(region, n)| set_region(&mut own, region, n)),
+            (_, Value::Null) => reset(&mut own, name),
+            _ => drop(own.insert(name.clone(), value.clone())),
+        }
     }
     Ok(own)
+}
+
+fn reset(own: &mut Settings, name: &str) {
+    match Setting::named(name).map(Setting::off) {
+        // The parser reports the misspelt name.
+        None => own.insert(name.to_owned(), Value::Null),
+        Some(Some(off)) if own.contains_key(name) => own.insert(name.to_owned(), off),
+        Some(_) if name == "regions" && own.contains_key(name) => own.insert(name.to_owned(), Map::new().into()),
+        Some(_) => own.remove(name),
+    };
+}
+
+fn set_region(own: &mut Settings, region: &str, count: &Value) {
+    let mut regions = own.get("regions").and_then(Value::as_object).cloned().unwrap_or_default();
+    if count.is_null() {
+        regions.remove(region);
+    } else {
+        regions.insert(region.to_owned(), count.clone());
+    }
+    own.insert("regions".to_owned(), regions.into());
 }
 
 /// Compares a setting as a node reports it with one as a client wrote it.
@@ -87,57 +112,12 @@ pub(crate) fn holds(own: &Settings, wanted: &Settings) -> bool {
     own.keys().chain(wanted.keys()).all(|name| is_same(name, own.get(name), wanted.get(name)))
 }
 
-/// Writes until the bucket is configured with the `named` settings. If it already is, one read is enough.
-///
-/// `read_confirmed` reads what a majority has, and `read` what one node has.
-pub(crate) async fn ensure<ConfirmedRead, Read, Write>(
-    env: &Env,
-    named: &Value,
-    read_confirmed: impl Fn() -> ConfirmedRead,
-    read: impl Fn() -> Read,
-    write: impl Fn(Value, Precondition) -> Write,
-) -> Result<Confirmation, Error>
-where
-    ConfirmedRead: Future<Output = Result<BucketDetails, Error>>,
-    Read: Future<Output = Result<BucketDetails, Error>>,
-    Write: Future<Output = Result<(), Error>>,
-{
-    let deadline = env.clock.now() + CONFIGURE_TIMEOUT;
-    let mut conflicts = 0;
-    loop {
-        let (before, confirmation) = match read_confirmed().await {
-            Ok(before) => (before, Confirmation::Confirmed),
-            Err(_) => (read().await?, Confirmation::Unconfirmed),
-        };
-
-        let own = before.own_settings();
-        let mut wanted = merge(own.clone(), named)?;
-        if before.only_listed_regions && wanted.get("only_listed_regions") == Some(&Value::Bool(true)) {
-            // The node would ignore any other.
-            wanted.insert("n".to_owned(), 0.into());
-        }
-        if before.view.configured && holds(&own, &wanted) {
-            return Ok(confirmation);
-        }
-
-        let guard = Precondition { absent: before.view.etag.is_none(), matches: before.view.etag };
-        match write(wanted.into(), guard).await {
-            // A write succeeds only once a majority has stored it.
-            Ok(()) => return Ok(Confirmation::Confirmed),
-            Err(error) if env.clock.now() >= deadline => return Err(error),
-            Err(error) if matches!(error.code, ErrorCode::PreconditionFailed | ErrorCode::Undecided) => {}
-            Err(error) => return Err(error),
-        }
-        env.clock.sleep(env.backoff(CONFLICT_BACKOFF, conflicts)).await;
-        conflicts += 1;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::kv::ErrorCode;
 
     #[test]
     fn merge_changes_only_what_is_named() {
@@ -149,6 +129,18 @@ mod tests {
             json!({"w": "all", "changes": false, "ttl": "5s", "regions": {"eu": 2, "us": 0}})
         );
         assert_eq!(merge(Settings::new(), &json!("w")).unwrap_err().code, ErrorCode::BadParameter);
+    }
+
+    #[test]
+    fn reset_applies_before_the_named_settings() {
+        let own = json!({"r": "one", "w": "all", "protected": true, "regions": {"eu": 3, "us": 1}});
+        let merged = |named| merge(own.as_object().unwrap().clone(), &named).map(Value::from);
+        assert_eq!(
+            merged(json!({"reset": ["regions", "r", "w", "protected"], "r": "all", "regions": {"ap": 2}})).unwrap(),
+            json!({"r": "all", "protected": false, "regions": {"ap": 2}})
+        );
+        assert_eq!(merged(json!({"reset": ["regions.us"]})).unwrap()["regions"], json!({"eu": 3}));
+        assert_eq!(merged(json!({"reset": "r"})).unwrap_err().code, ErrorCode::BadParameter);
     }
 
     #[test]

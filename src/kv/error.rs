@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::error_codec::ErrorJson;
-use super::{ContextToken, ErrorReason, Outcome};
+use super::{ContextToken, ErrorReason, Outcome, SiblingView};
 use crate::protocol::quorum::Explain;
 use crate::protocol::types::retry::MAX_TRANSIT;
 
@@ -223,6 +223,8 @@ pub struct Error {
     pub explain: Option<Box<Explain>>,
     /// See [`Error::failed_condition`]. A wider type would enlarge every `Result` of the API.
     pub(crate) failed_condition: Option<u16>,
+    /// See [`Error::current_value`]. Peers do not exchange it.
+    pub(crate) current: Option<Box<SiblingView>>,
     pub(crate) internal_cause: Option<InternalCause>,
 }
 
@@ -250,6 +252,7 @@ impl Error {
             context: None,
             explain: None,
             failed_condition: None,
+            current: None,
             internal_cause: None,
         }
     }

@@ -85,6 +85,7 @@ impl From<ErrorJson> for Error {
             context: json.context,
             explain: json.explain,
             failed_condition: states().find_map(|state| state.strip_prefix(CONDITION_PREFIX)?.parse().ok()),
+            current: None,
             internal_cause: None,
         }
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Error, ErrorCode, ErrorReason, Lifetime, Patch, WriteRequest};
-use crate::datatypes::atomic::Expiry;
+use crate::datatypes::atomic::{Applied, Expiry};
 use crate::protocol::causality::{ExpiryChange, Fingerprint, RequestId};
 use crate::protocol::types::{ObjectId, Wall};
 
@@ -16,7 +16,8 @@ pub(crate) struct StoredExpiry {
 
 impl WriteRequest {
     /// Creates a request that gives the key's value the TTL in its options, its fixed expiry, or else the bucket's TTL. It
-    /// never revives a key, and fails with [`ErrorReason::NoValue`] if that has no value.
+    /// never revives a key, and fails with [`ErrorReason::NoValue`] if that has no value. With
+    /// [`return_body`](super::WriteOptions::return_body), the response has the value.
     #[must_use]
     pub fn touch(id: ObjectId) -> Self {
         Self { patch: Some(Patch::Touch), ..Self::new(id, None) }
@@ -30,6 +31,11 @@ impl WriteRequest {
 
     pub(crate) const fn is_touch(&self) -> bool {
         matches!(self.patch, Some(Patch::Touch))
+    }
+
+    /// Returns whether this is a touch that must return the value, and whose result lacks that.
+    pub(crate) const fn needs_read_after(&self, applied: &Applied) -> bool {
+        self.is_touch() && self.options.return_body && applied.output.is_ok() && applied.entry.is_none()
     }
 
     pub(crate) const fn expiry_change(&self) -> ExpiryChange {
@@ -75,8 +81,6 @@ impl WriteRequest {
             "expires_at conflicts with keep_ttl; give a new key its expiry with ttl"
         } else if self.inherits_expiry && self.options.context.is_none() && self.condition.is_none() {
             "an update inherits the expiry of what it has read; send the context or ETag of that read"
-        } else if self.is_touch() && self.options.return_body {
-            "a touch returns no value; omit return"
         } else if self.is_touch() && self.options.context.is_some() {
             "a touch applies to every value of the key; omit the context"
         } else {

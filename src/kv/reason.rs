@@ -67,6 +67,8 @@ pub enum ErrorReason {
     ProxySizeLimit,
     /// A listing or count would omit keys, because some partitions have too few replicas (503).
     IncompleteListing,
+    /// Nobody has created the bucket, and `cluster.auto_create_buckets` is false (404).
+    NoSuchBucket,
 }
 
 impl ErrorReason {

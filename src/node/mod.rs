@@ -27,6 +27,8 @@ pub use crate::features::feed::ChangeLogOptions;
 pub use crate::protocol::pacing::{InvalidSampleRate, SampleRate};
 pub(crate) use admin::diagnostics;
 pub(crate) use admin::faults::FaultHost;
+#[cfg(feature = "http")]
+pub(crate) use buckets::ensure::EnsureRequest;
 pub use events::NodeEvent;
 pub use lifecycle::builder::Builder;
 #[cfg(feature = "backup")]

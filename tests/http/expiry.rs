@@ -80,6 +80,13 @@ async fn expiry_is_kept_touched_and_removed_in_every_kind_of_bucket() {
         }
         assert_eq!(send(1, "GET", "", "").await.body, before, "{bucket}");
 
+        for (node, hours) in [3, 4, 6].into_iter().enumerate() {
+            let touched = send(node, "PATCH", &format!("&touch=true&return=body&ttl={hours}h"), "").await;
+            assert_eq!((touched.status, &touched.body), (200, &before), "{bucket}");
+            assert!(touched.header("quorate-expires-at").is_some(), "{bucket}");
+            assert_eq!(hours_left(&cluster, bucket).await, Some(hours), "{bucket}");
+        }
+
         let persisted = send(1, "PATCH", "&touch=true&ttl=never", "").await;
         if bucket.starts_with("cache") {
             assert_eq!(persisted.problem(), "bad_parameter");
@@ -91,6 +98,26 @@ async fn expiry_is_kept_touched_and_removed_in_every_kind_of_bucket() {
         assert_succeeds(bucket, &send(2, "DELETE", "", "").await);
         assert_eq!(send(0, "PATCH", "&touch=true&ttl=1h", "").await.status, 404, "{bucket}");
         assert_eq!(send(1, "GET", "", "").await.status, 404, "{bucket}");
+    }
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn get_and_touch_returns_a_value_of_any_size() {
+    let cluster = three_nodes().await;
+    for (store, kv) in cluster.stores() {
+        let kinds = [json!({}), json!({"mode": "linearizable"}), json!({"role": "cache"})];
+        for (index, settings) in kinds.into_iter().enumerate() {
+            let name = format!("{store}-{index}");
+            let bucket = BucketHandle::new(kv.clone(), &name).unwrap().timeout(Duration::from_secs(20)).ttl(HOUR);
+            bucket.ensure(settings).await.unwrap();
+            assert_eq!(bucket.get_and_touch("k").await.unwrap(), None, "{name}");
+
+            for value in ["small".to_owned(), "large".repeat(10_000)] {
+                bucket.put("k", value.clone()).await.unwrap();
+                assert!(bucket.get_and_touch("k").await.unwrap().unwrap() == value, "{name}");
+            }
+        }
     }
     cluster.end().await;
 }
@@ -109,7 +136,6 @@ async fn touch_keeps_siblings_and_refuses_what_contradicts_it() {
         ("PATCH", "touch=true", "", "needs a ttl"),
         ("PATCH", "touch=true&ttl=1s", INCREMENT, "takes no body"),
         ("PATCH", "touch=true&ttl=1s&keep_ttl=true", "", "only one of them"),
-        ("PATCH", "touch=true&ttl=1s&return=body", "", "returns no value"),
         ("PUT", "touch=true&ttl=1s", "", "a PATCH"),
         ("DELETE", "touch=true", "", "a PATCH"),
         ("DELETE", "keep_ttl=true", "", "keep_ttl"),

@@ -54,6 +54,34 @@ async fn conditions_decide_writes_and_versions_rise() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_condition_shows_a_small_current_value() {
+    let cluster = linearizable_cluster().await;
+    assert_eq!(cluster.set(0, "cache", &json!({"role": "cache"})).await.status, 201);
+    for key in [KEY, "/v1/kv/cache/k?timeout=20s"] {
+        let absent = cluster.send(0, "PUT", key, &[("If-Match", "*")], b"no").await;
+        assert_eq!((absent.status, absent.json().get("current")), (412, None));
+
+        for (size, is_shown) in [(0, true), (16 << 10, true), ((16 << 10) + 1, false)] {
+            let value = "v".repeat(size);
+            assert_eq!(cluster.send(0, "PUT", key, &[], value.as_bytes()).await.status, 204);
+            // The later requests are retries, through other nodes.
+            for node in 0..3 {
+                let headers = [IF_ABSENT, ("Idempotency-Key", &format!("size-{size}"))];
+                let taken = cluster.send(node, "PUT", key, &headers, b"no").await;
+                assert_eq!((taken.status, taken.header("etag").is_some()), (412, true));
+                assert_eq!(taken.json()["current"]["value"].as_str(), is_shown.then_some(&*value), "{key} {size}");
+            }
+        }
+    }
+
+    // A retry gets the recorded version, which a newer value does not have.
+    cluster.send(0, "PUT", KEY, &[], b"newer").await;
+    let retry = cluster.send(0, "PUT", KEY, &[IF_ABSENT, ("Idempotency-Key", "size-0")], b"no").await;
+    assert_eq!((retry.status, retry.json().get("current")), (412, None));
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn conditional_headers_follow_rfc_9110() {
     const DATE: &str = "Sat, 01 Jan 2000 00:00:00 GMT";
     let cluster = linearizable_cluster().await;

@@ -17,6 +17,7 @@ mod cluster;
 #[cfg(feature = "client")]
 mod connecting;
 mod console;
+mod ensure;
 #[cfg(feature = "client")]
 mod expiry;
 #[cfg(feature = "client")]

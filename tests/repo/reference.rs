@@ -313,7 +313,7 @@ fn cli_reference_is_up_to_date() {
 
 /// Generates the text between `<!-- KIND NAMES... -->` and `<!-- end -->` from the OpenAPI documents. The rest of the
 /// page is not generated.
-fn generate_table(what: &str, names: &[&str], documents: &[Value]) -> String {
+fn generate_table(what: &str, names: &[&str], documents: &[Value], earlier: &str) -> String {
     let operations = || {
         let paths = documents.iter().flat_map(|document| document["paths"].as_object().unwrap());
         paths.flat_map(|(path, item)| item.as_object().unwrap().iter().map(move |(method, one)| (path, method, one)))
@@ -339,15 +339,28 @@ fn generate_table(what: &str, names: &[&str], documents: &[Value]) -> String {
             }
             table
         }
-        // Distinct query parameters or request headers of the named operations.
-        "query" | "header" => {
-            let column = if what == "query" { "parameter" } else { "request header" };
-            let mut table = format!("| {column} | meaning |\n|---|---|\n");
+        // Distinct query parameters of the named operations. Without names, those that `earlier` does not list.
+        "query" => {
+            let mut table = "| parameter | values | meaning |\n|---|---|---|\n".to_owned();
+            let others = operations().map(|(.., one)| one).filter(|_| names.is_empty());
+            let all =
+                names.iter().map(|id| named(id)).chain(others).flat_map(|one| one["parameters"].as_array().unwrap());
+            for one in all.filter(|one| one["in"] == what) {
+                let [name, values, description] = ["name", "x-values", "description"].map(|field| text(&one[field]));
+                let row = format!("| `{name}=` | {values} | {description} |\n");
+                if !(table.contains(&row) || names.is_empty() && earlier.contains(&row)) {
+                    table += &row;
+                }
+            }
+            table
+        }
+        // Distinct request headers of the named operations.
+        "header" => {
+            let mut table = "| request header | meaning |\n|---|---|\n".to_owned();
             let all = names.iter().flat_map(|id| named(id)["parameters"].as_array().unwrap());
             for one in all.filter(|one| one["in"] == what) {
                 let name = text(&one["name"]).replace("Meta-Note", "Meta-*");
-                let row =
-                    format!("| `{name}{}` | {} |\n", if what == "query" { "=" } else { "" }, text(&one["description"]));
+                let row = format!("| `{name}` | {} |\n", text(&one["description"]));
                 if !table.contains(&row) {
                     table += &row;
                 }
@@ -391,11 +404,13 @@ fn http_reference_is_up_to_date() {
             continue;
         }
         let mut words = note.split(' ');
-        text += &format!("\n\n{}\n", generate_table(words.next().unwrap(), &words.collect::<Vec<_>>(), &documents));
+        let table = generate_table(words.next().unwrap(), &words.collect::<Vec<_>>(), &documents, &text);
+        text += &format!("\n\n{table}\n");
         made += 1;
     }
     assert!(made >= 7, "the tables of docs/reference/http.md are gone");
     assert_page_is_current("reference/http.md", &text);
+    assert!(page.contains("<!-- query -->"), "docs/reference/http.md needs a last table for the remaining parameters");
     // Every route must appear in a table.
     for path in documents.iter().flat_map(|document| document["paths"].as_object().unwrap().keys()) {
         let named = [format!(" {path}`"), format!("`{path}?")].iter().any(|spelled| text.contains(spelled));

@@ -90,6 +90,7 @@ mod touches;
 mod transactions;
 mod transfer_cost;
 mod unconfirmed_clock;
+mod unknown_buckets;
 mod watch;
 mod world;
 

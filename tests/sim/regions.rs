@@ -254,3 +254,29 @@ fn abort_returns_a_moving_node_to_its_region() {
         cluster.end();
     });
 }
+
+#[test]
+fn linearizable_bucket_warns_if_one_cut_stops_it_on_both_sides() {
+    crate::harness::sim(1, |time| async move {
+        let setup = quorate::sim::cluster::Setup::new(1, 5);
+        let cluster = crate::harness::start_cluster(time, setup, |machine, config| {
+            config.node.region = ["eu", "eu", "us", "us", "ap"][machine].into();
+        })
+        .await;
+        let node = cluster.node(0).unwrap();
+        for (name, mode, [eu, us, ap], warns) in [
+            ("even", "linearizable", [2, 2, 0], true),
+            ("half", "linearizable", [2, 1, 1], true),
+            ("majority", "linearizable", [2, 1, 0], false),
+            ("home", "linearizable", [2, 0, 0], false),
+            ("three", "linearizable", [1, 1, 1], false),
+            ("available", "lww", [2, 2, 0], false),
+        ] {
+            let settings = serde_json::json!({"mode": mode, "regions": {"eu": eu, "us": us, "ap": ap}});
+            node.open_bucket(name).unwrap().ensure(settings).await.unwrap();
+            let warning = node.placement(&quorate::Bucket::new(name).unwrap()).unwrap().warning;
+            assert_eq!(warning.is_some_and(|text| text.contains("stops it on both sides")), warns, "{name}");
+        }
+        cluster.end();
+    });
+}

@@ -36,6 +36,9 @@ pub(super) const KEYS: &[(&str, AppliesOn, Setter)] = &[
     ("cluster.r", Restart, |s, v| set(&mut s.config.cluster.r, v.level())),
     ("cluster.w", Restart, |s, v| set(&mut s.config.cluster.w, v.level())),
     ("cluster.max_clock_drift", Restart, |s, v| set(&mut s.config.cluster.max_clock_drift, v.duration())),
+    ("cluster.auto_create_buckets", Reload, |s, v| {
+        set(&mut s.options.refuse_unknown_buckets, v.boolean().map(|creates| !creates))
+    }),
     ("cluster.secret_file", Reload, |s, v| set(&mut s.secret_file, v.path().map(Some))),
     (SECRET, Restart, |s, v| set(&mut s.config.cluster.secrets, v.text().map(|secret| vec![secret.into_bytes()]))),
     ("cluster.idempotency.window", Restart, |s, v| set(&mut s.config.cluster.idempotency_window, v.duration())),

@@ -41,7 +41,8 @@ fn reference_file_lists_exactly_the_known_keys() {
 }
 
 /// A non-default value for every reloadable setting, and for one that needs a restart.
-const CHANGES: [(&str, &str); 32] = [
+const CHANGES: [(&str, &str); 33] = [
+    ("cluster.auto_create_buckets", "false"),
     ("node.origins.allow", "127.0.0.1:8080"),
     ("node.origins.headers_file", "HEADERS"),
     ("cluster.secret_file", "FILE"),

@@ -122,6 +122,7 @@ impl Failure {
             _ if error.reason() == Some(ErrorReason::IncompleteListing) => {
                 "`quorate status` shows which nodes are down; `--allow-gaps` lists what the others have"
             }
+            _ if error.reason() == Some(ErrorReason::NoSuchBucket) => "`quorate bucket list` shows the buckets",
             _ if error.is_origin_failure() => "check the origin; `quorate bucket show BUCKET` shows its URL and limits",
             _ if error.reason() == Some(ErrorReason::ProxySizeLimit) => {
                 "raise the proxy's limit, or give a node's own address with --endpoint"

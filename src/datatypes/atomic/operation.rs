@@ -7,11 +7,15 @@ use bytes::Bytes;
 use super::{Step, WriteId};
 use crate::datatypes::btree::Pages;
 use crate::datatypes::redis::{Context, Program};
+use crate::protocol::causality::ROOT_META;
 use crate::protocol::types::Wall;
 use crate::protocol::types::entry::{Change, Entry, Rejection};
 use crate::protocol::types::lock::Lock;
 use crate::protocol::types::retry::FirstAttempt;
 use crate::protocol::types::version::Version;
+
+/// Maximum size of a value that comes with the result of a touch or of a failed condition.
+const MAX_SHOWN_BYTES: usize = 16 << 10;
 
 /// The state that a key must be in for a write to apply.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -88,7 +92,7 @@ pub(crate) struct Applied {
     pub(crate) version: Version,
     pub(crate) exists: bool,
     pub(crate) expires_at: Option<Wall>,
-    /// The value, if the operation [returns](Operation::returns_entry) it.
+    /// The value, if the operation [returns](Operation::returns_entry) or [shows](Operation::shown_entry) it.
     pub(crate) entry: Option<Entry>,
     /// Whether this is the result of an earlier request with the same idempotency key.
     pub(crate) replayed: bool,
@@ -150,6 +154,19 @@ impl Operation {
     /// Returns whether the result includes an entry that has `version`.
     pub(crate) fn returns_entry(&self, version: Version) -> bool {
         self.step().map_or(matches!(self.action, Action::Read), |step| step.returns_entry(version))
+    }
+
+    /// Returns the key's `entry` after a touch or a failed condition, if it is small. That saves the client a read. A proposer
+    /// of release 0.8.0 never does, so a caller must be able to do without.
+    pub(crate) fn shown_entry(&self, applied: &Applied, entry: Option<&Entry>) -> Option<Entry> {
+        let is_wanted = match applied.output {
+            Ok(_) => matches!(self.action, Action::Touch(_)),
+            Err(rejection) => rejection == Rejection::ConditionFailed && self.condition.is_some(),
+        };
+        // The entry of a collection with pages is only a part of its value.
+        entry
+            .filter(|entry| is_wanted && entry.value.len() <= MAX_SHOWN_BYTES && !entry.meta.contains_key(ROOT_META))
+            .cloned()
     }
 
     /// Returns whether the operation should settle `lock` at once. An older transaction does not wait for a younger one,

@@ -212,7 +212,9 @@ impl Register {
             && let Some(earlier) = self.history.request(request.id)
         {
             return if earlier.request == request {
-                Applied { replayed: true, ..earlier.applied.clone() }
+                let unchanged = self.entry.as_ref().filter(|_| earlier.applied.version == self.version);
+                let entry = operation.shown_entry(&earlier.applied, unchanged);
+                Applied { replayed: true, entry, ..earlier.applied.clone() }
             } else {
                 self.result(Err(Rejection::KeyReused))
             };
@@ -250,7 +252,11 @@ impl Register {
                 None => self.history.add_request(record),
             }
         }
-        let entry = if operation.returns_entry(self.version) { self.entry.clone() } else { None };
+        let entry = if operation.returns_entry(self.version) {
+            self.entry.clone()
+        } else {
+            operation.shown_entry(&applied, self.entry.as_ref())
+        };
         Applied { entry, gc_epoch: operation.step().map_or(0, |_| moment.gc_epoch), ..applied }
     }
 

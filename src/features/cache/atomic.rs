@@ -315,7 +315,10 @@ impl Cache {
                 };
                 return Ok((Applied { entry, ..unchanged(Ok(output)) }, delivery));
             }
-            Err(rejection) => return Ok((unchanged(Err(rejection)), None)),
+            Err(rejection) => {
+                let applied = unchanged(Err(rejection));
+                return Ok((Applied { entry: operation.shown_entry(&applied, current.as_ref()), ..applied }, None));
+            }
         };
 
         // A result that stays in its region ranks just after the value that it has read. Another region's write then
@@ -333,7 +336,8 @@ impl Cache {
 
         let reach = if stays { Reach::ThisRegion } else { Reach::AllRegions };
         let delivery = self.deliver(target, &change, reach.owners(target), timeout);
-        Ok((result_of(Ok(output), &change, entry.as_ref()), Some(delivery)))
+        let applied = result_of(Ok(output), &change, entry.as_ref());
+        Ok((Applied { entry: operation.shown_entry(&applied, entry.as_ref()), ..applied }, Some(delivery)))
     }
 }
 

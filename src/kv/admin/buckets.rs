@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{BucketStatistics, BucketView, Placement};
+use super::{BucketDetails, BucketStatistics, BucketView, Placement};
 use crate::kv::{Error, ErrorCode, ErrorReason};
 use crate::protocol::types::Bucket;
 
@@ -28,6 +28,15 @@ pub struct BucketList {
     /// Members that are up, and did not report their statistics or are still counting their keys after a start.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub uncounted: Vec<String>,
+}
+
+/// The settings of a bucket that has been ensured.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct EnsuredBucket {
+    #[serde(flatten)]
+    pub(crate) details: BucketDetails,
+    /// Whether a majority of the members has the settings. If not, the node is cut off, and they may be outdated.
+    pub(crate) confirmed: bool,
 }
 
 impl BucketList {

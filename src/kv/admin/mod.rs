@@ -32,6 +32,7 @@ pub(crate) use bucket_settings::{
     BucketPolicy, BucketRules, DEFAULT_CACHE_TTL, GossipedSettings, LARGEST_MERGED_OBJECT, LevelValue, Setting,
     SettingForm, SettingsTable, cache_ttl_required, parse_blind_writes, parse_spec,
 };
+pub(crate) use buckets::EnsuredBucket;
 pub use buckets::{BucketList, Precondition, PurgeOptions};
 pub(crate) use degraded::DegradedMember;
 #[cfg(feature = "http")]

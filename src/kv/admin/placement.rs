@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::BucketRules;
 use crate::protocol::quorum::overlap::overlaps;
-use crate::protocol::ring::{Chain, Layout};
+use crate::protocol::ring::{BucketKind, Chain, Layout};
 use crate::protocol::types::Bucket;
 use crate::protocol::types::collect::CollectMap as _;
 
@@ -65,8 +65,31 @@ impl Placement {
         }
     }
 
-    /// Returns a warning if a fleet's store bucket specifies a single replica in some region.
+    /// Returns the risks of a bucket's replica counts, if there are any.
     pub(crate) fn warning_for(layout: &Layout, bucket: &Bucket) -> Option<String> {
+        let warnings = [Self::even_split_warning(layout, bucket), Self::single_replica_warning(layout, bucket)];
+        warnings.into_iter().flatten().reduce(|first, second| format!("{first}. Also, {second}"))
+    }
+
+    /// Returns a warning if cutting off one region would leave a linearizable bucket no majority on either side.
+    fn even_split_warning(layout: &Layout, bucket: &Bucket) -> Option<String> {
+        let settings = layout.settings(bucket);
+        if settings.kind() != BucketKind::Linearizable {
+            return None;
+        }
+
+        let total = settings.effective_n(layout);
+        let (region, half) =
+            replicas_in(layout, bucket).into_iter().find(|(_, count)| 2 * usize::from(*count) == total)?;
+        Some(format!(
+            "bucket {bucket} is linearizable and has {half} of its {total} replicas in region {region}, so a cut between \
+             the regions stops it on both sides; give one region a majority, use one bucket for each home region \
+             (regions.{region}={half} only_listed_regions=true), or spread the replicas evenly over three regions"
+        ))
+    }
+
+    /// Returns a warning if a fleet's store bucket specifies a single replica in some region.
+    fn single_replica_warning(layout: &Layout, bucket: &Bucket) -> Option<String> {
         let settings = layout.settings(bucket);
         if layout.fleet().is_none() || settings.kind().is_cache() {
             return None;

@@ -13,6 +13,7 @@ use crate::kv::{
 };
 use crate::protocol::pacing::Backoff;
 use crate::protocol::quorum::Level;
+use crate::protocol::types::Wall;
 
 /// Delay before an update that lost to another writer tries again.
 pub(super) const CONFLICT_BACKOFF: Backoff =
@@ -147,9 +148,14 @@ impl<C> BucketHandle<C> {
     /// the handle has a [`ttl`](Self::ttl) and does not [keep it](Self::keep_ttl). A client retries after a lost response.
     /// If the key is too busy to remember the first attempt, the increment fails with an unknown outcome.
     pub async fn increment(&self, key: &str, amount: i64) -> Result<i64, HandleError> {
+        Ok(self.increment_with_expiry(key, amount).await?.0)
+    }
+
+    /// Like [`increment`](Self::increment), but also returns the time at which the sum expires, if it does.
+    pub async fn increment_with_expiry(&self, key: &str, amount: i64) -> Result<(i64, Option<Wall>), HandleError> {
         let answer = self.submit(key, WriteRequest::increment(self.id(key)?, amount)).await?;
         let missing = || Error::new(ErrorCode::Internal, Outcome::Applied, "the response to an increment has no sum");
-        Ok(answer.sum().ok_or_else(missing)?)
+        Ok((answer.sum().ok_or_else(missing)?, answer.expires_at))
     }
 
     /// Deletes the value that has version `expected`, or fails with [`HandleError::ConditionFailed`].
@@ -181,7 +187,8 @@ impl<C> BucketHandle<C> {
         self.kv.submit(self.overrides.apply_to(request)).await.map_err(|error| match (error.code, error.outcome) {
             // With an unknown outcome, the condition may have failed because an earlier attempt was applied.
             (ErrorCode::PreconditionFailed, Outcome::NotApplied) => {
-                HandleError::ConditionFailed { key: key.into(), current: error.current_version() }
+                let value = error.current_value().and_then(|current| Some(current.value.as_ref()?.bytes.clone()));
+                HandleError::ConditionFailed { key: key.into(), current: error.current_version(), value }
             }
             _ => error.into(),
         })

@@ -1,5 +1,7 @@
 //! The error type of bucket handles.
 
+use bytes::Bytes;
+
 use crate::kv::{Error, Outcome, Version};
 use crate::protocol::types::{InvalidBucket, InvalidKey};
 
@@ -31,6 +33,8 @@ pub enum HandleError {
         key: String,
         /// The version of the key's value, or `None` if it has no value.
         current: Option<Version>,
+        /// That value, if the response [had it](Error::current_value).
+        value: Option<Bytes>,
     },
     /// A lock was lost before it was released, so another client may have held it meanwhile.
     #[error("the lock {key:?} was lost before it was released")]

@@ -1,7 +1,7 @@
 //! A handle's operations that keep a key's expiry, or change nothing else.
 
-use super::{BucketHandle, HandleError, Overrides};
-use crate::kv::{BucketDefaults, Error, ErrorReason, Lifetime, Outcome, WriteRequest};
+use super::{BucketHandle, Codec, HandleError, Overrides, sole_of};
+use crate::kv::{BucketDefaults, Error, ErrorReason, Lifetime, Outcome, WriteAnswer, WriteRequest};
 
 impl<C> BucketHandle<C> {
     /// Returns a handle whose puts, increments and patches keep the expiry of a key that has a value. Its
@@ -27,14 +27,20 @@ impl<C> BucketHandle<C> {
     /// Makes the key's value expire after the handle's [`ttl`](Self::ttl), or else the bucket's, without sending the value.
     /// Returns `false` if the key has none. A touch never revives a key, and never undoes a concurrent write.
     pub async fn touch(&self, key: &str) -> Result<bool, HandleError> {
+        Ok(self.submit_touch(key, false).await?.is_some())
+    }
+
+    /// Returns `None` if the key has no value.
+    async fn submit_touch(&self, key: &str, return_body: bool) -> Result<Option<WriteAnswer>, HandleError> {
         let defaults = self.write_defaults().await?;
         let mut request = WriteRequest::touch(self.id(key)?).with_options(self.overrides.write(defaults));
+        request.options.return_body = return_body;
         self.read_current_expiry(&mut request, defaults).await?;
 
         match self.kv.submit(self.overrides.apply_to(request)).await {
-            Ok(_) => Ok(true),
+            Ok(answer) => Ok(Some(answer)),
             Err(error) if error.reason() == Some(ErrorReason::NoValue) && error.outcome == Outcome::NotApplied => {
-                Ok(false)
+                Ok(None)
             }
             Err(error) => Err(error.into()),
         }
@@ -60,5 +66,14 @@ impl<C> BucketHandle<C> {
             request.options.floor = Some(found.floor);
         }
         Ok(())
+    }
+}
+
+impl<C: Codec> BucketHandle<C> {
+    /// Like [`touch`](Self::touch), but returns the key's value as [`get`](Self::get) does, in the same request.
+    pub async fn get_and_touch(&self, key: &str) -> Result<Option<C::Item>, HandleError> {
+        let siblings = self.submit_touch(key, true).await?.and_then(|answer| answer.siblings).unwrap_or_default();
+        let values = siblings.into_iter().filter_map(|sibling| Some(sibling.value?.bytes));
+        sole_of(key, values.collect())?.map(|bytes| Self::decode(key, bytes)).transpose()
     }
 }

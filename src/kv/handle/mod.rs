@@ -457,7 +457,10 @@ fn values(answer: ReadAnswer) -> impl Iterator<Item = Bytes> {
 }
 
 fn sole_value(key: &str, answer: ReadAnswer) -> Result<Option<Bytes>, HandleError> {
-    let mut values: Vec<Bytes> = values(answer).collect();
+    sole_of(key, values(answer).collect())
+}
+
+fn sole_of(key: &str, mut values: Vec<Bytes>) -> Result<Option<Bytes>, HandleError> {
     if values.windows(2).any(|pair| pair[0] != pair[1]) {
         return Err(HandleError::Conflict { key: key.into(), siblings: values.len() });
     }

@@ -48,7 +48,11 @@ impl MockKv {
         reject_weak(request.options.sloppy || counted.needed == 1, &request.id.bucket)?;
         let operation = self.operation(state, &request)?;
         state.wall = Wall(state.wall.0 + 1);
-        let applied = execute(state.registers.entry(request.id.clone()).or_default(), &operation, state.wall);
+        let register = state.registers.entry(request.id.clone()).or_default();
+        let mut applied = execute(register, &operation, state.wall);
+        if request.needs_read_after(&applied) {
+            applied = Applied { replayed: applied.replayed, ..read(register.clone(), state.wall) };
+        }
         let explain = request.options.explain.then(Default::default);
         request.into_answer(applied, counted, explain, state.wall)
     }

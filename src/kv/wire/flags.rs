@@ -66,7 +66,7 @@ pub(crate) const WRITE_FLAGS: &[WriteFlag] = &[
     },
     WriteFlag {
         name: "touch",
-        description: "on a PATCH without a body, change only the expiry; 404 if the key has no value",
+        description: "on a PATCH without a body, change only the expiry, and with `return=body` get the value; 404 if the key has no value",
         methods: PATCH,
         is_set: |request| request.is_touch(),
         set: |request| request.patch = Some(Patch::Touch),

@@ -319,8 +319,10 @@ pub struct ProblemDocument {
     /// See [`Error::n`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub n: Option<u32>,
-    /// Retry advice: `same-idempotency-key` (for a write with unknown outcome), `later` or `now`. Absent if a retry
-    /// would be useless or harmful.
+    /// Whether the same request may succeed later, or on another node. If not, a retry is useless or harmful.
+    #[serde(default)]
+    pub retryable: bool,
+    /// How to retry: `same-idempotency-key` (for a write with unknown outcome), `later` or `now`. Absent unless `retryable`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry: Option<String>,
     /// See [`Error::retry_after`], in milliseconds.
@@ -350,10 +352,14 @@ pub struct ProblemDocument {
     /// earlier attempt has applied, and none will.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recorded: bool,
+    /// After a failed condition, the key's value. Absent if it has none or one above 16 KiB, without the read right, in a
+    /// batch or transaction, and sometimes on a retry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub current: Option<EnvelopeSibling>,
 }
 
 impl ProblemDocument {
-    /// Encodes an error. The HTTP server chooses `status`, `title` and `retry`.
+    /// Encodes an error. The HTTP server chooses `status`, `title` and `retry`, and adds `current` if the caller may read it.
     #[must_use]
     pub fn of(error: Error, status: u16, title: &str, retry: Option<&str>) -> Self {
         Self {
@@ -367,6 +373,8 @@ impl ProblemDocument {
             required: error.required,
             answered: error.answered,
             n: error.n,
+            current: None,
+            retryable: retry.is_some(),
             retry: retry.map(str::to_owned),
             retry_after_ms: error.retry_after.map(millis),
             request_id: String::new(),
@@ -413,6 +421,7 @@ impl ProblemDocument {
             context: self.context.map(Box::new),
             explain: None,
             failed_condition: self.condition,
+            current: self.current.and_then(EnvelopeSibling::view).map(Box::new),
             internal_cause: self.recorded.then_some(InternalCause::RecordedRejection),
         }
     }

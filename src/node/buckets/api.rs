@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use super::ensure::EnsureRequest;
 use super::{confirmation, purge, stranded};
 use crate::features::cache::Source;
 use crate::kv::admin::{
     BucketDetails, BucketList, BucketRules, BucketSpec, BucketView, Placement, Precondition, PurgeOptions, parse_spec,
 };
 use crate::kv::defaults::{CONFIGURE_TIMEOUT, accept_repeat, replace_any};
-use crate::kv::ensure::{CONFIRM_TIMEOUT, ensure};
 use crate::kv::wire::PageDocument;
 use crate::kv::{BucketDefaults, Confirmation, Error, ListCursor};
 use crate::node::Node;
@@ -192,20 +192,7 @@ pub(crate) async fn ensure_settings(
     bucket: &Bucket,
     named: &serde_json::Value,
 ) -> Result<Confirmation, Error> {
-    let read = || async {
-        if let Some(wait) = node.wait_for_settings(bucket, CONFIGURE_TIMEOUT) {
-            wait.await?;
-        }
-        node.bucket_details(bucket)
-    };
-
-    let read_confirmed = || async {
-        node.confirm_settings(CONFIRM_TIMEOUT).await?;
-        read().await
-    };
-
-    let write = |settings, guard| async move {
-        node.set_bucket(bucket.clone(), parse_spec(settings)?, guard, CONFIGURE_TIMEOUT).await.map(drop)
-    };
-    ensure(&node.services().state.env, named, read_confirmed, read, write).await
+    let request = EnsureRequest { bucket, named, needs_confirmation: false, timeout: CONFIGURE_TIMEOUT };
+    let (ensured, _) = node.ensure_settings(request, |_| Ok::<_, Error>(())).await?;
+    Ok(Confirmation::of(ensured.confirmed))
 }

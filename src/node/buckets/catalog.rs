@@ -99,8 +99,10 @@ impl Catalog {
 
     pub(super) fn bucket_details(&self, bucket: &Bucket) -> Result<BucketDetails, Error> {
         let snapshot = self.node.layout_manager.snapshot().ok_or_else(Error::not_in_cluster)?;
-        let drift = self.lock_clock_drift(snapshot.newest().settings(bucket).kind());
+        let settings = snapshot.newest().settings(bucket);
+        let drift = self.lock_clock_drift(settings.kind());
         Ok(BucketDetails {
+            needs_creation: !settings.is_configured() && self.node.options.load().refuse_unknown_buckets,
             max_clock_drift: drift.map(|drift| format!("{}ms", drift.as_micros().div_ceil(1_000))),
             placement: Some(Placement::new(&snapshot.chain, bucket, &self.rules_of(bucket))),
             ..self.describe(&snapshot, bucket)

@@ -108,7 +108,7 @@ impl BucketChanges {
                 Ok(ProposalOutcome::Conflict { winner }) => {
                     let detail =
                         format!("a concurrent change was accepted as layout {}; retry the request", winner.version());
-                    return Err(Error::refused(ErrorCode::LayoutConflict, detail));
+                    return Err(passing_error(ErrorCode::LayoutConflict, detail));
                 }
                 // Another change is in progress, or the proposal is based on an outdated layout.
                 Err(ProposeError::NotNow(
@@ -124,7 +124,7 @@ impl BucketChanges {
                         .map_or_else(Vec::new, |snapshot| blocking_members(&snapshot))
                         .join(", ");
                     let detail = format!("{reason}; waiting for {waits}; see `quorate status`");
-                    return Err(Error::refused(ErrorCode::LayoutRefused, detail));
+                    return Err(passing_error(ErrorCode::LayoutRefused, detail));
                 }
                 Err(ProposeError::NotServing) => {
                     return Err(Error::not_serving(ProposeError::NotServing.to_string()));
@@ -349,7 +349,7 @@ fn unconfirmed_error(unset: &SettingsUpdateError, decided: Option<&Layout>) -> E
     Error { outcome: Outcome::Unknown, detail, ..error }
 }
 
-/// Logs the risk of a bucket's new layout, because `ensure` shows its caller no response.
+/// Logs the risk of a bucket's new layout, because an embedded node's `ensure` returns no response.
 fn log_placement_warning(decided: Option<&Layout>, bucket: &Bucket) {
     if let Some(warning) = decided.and_then(|layout| Placement::warning_for(layout, bucket)) {
         warn!("{warning}");
@@ -357,7 +357,12 @@ fn log_placement_warning(decided: Option<&Layout>, bucket: &Bucket) {
 }
 
 pub(super) fn busy_error() -> Error {
-    Error::refused(ErrorCode::LayoutConflict, "concurrent changes left no time for this one; retry the request")
+    passing_error(ErrorCode::LayoutConflict, "concurrent changes left no time for this one; retry the request")
+}
+
+/// Returns a refusal that ends with another change, although its code does not say so.
+fn passing_error(code: ErrorCode, detail: impl Into<String>) -> Error {
+    Error { retry_after: Some(RECHECK_DELAY), ..Error::refused(code, detail) }
 }
 
 pub(super) fn bucket_error(error: &BucketError) -> Error {

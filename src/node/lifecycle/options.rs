@@ -27,6 +27,8 @@ pub struct NodeOptions {
     pub access: AccessOptions,
     /// Whether the lines for slow requests show keys, and the error messages that name them, in plain text (`node.log.keys`).
     pub log_keys: bool,
+    /// Whether a write fails if its bucket has no settings, index or data (`cluster.auto_create_buckets = false`).
+    pub refuse_unknown_buckets: bool,
     /// Share of weak reads to check for staleness (`node.staleness.sample`).
     pub staleness_sample: SampleRate,
     /// Write buffers, background threads and open files of the storage engine.

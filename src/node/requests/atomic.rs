@@ -17,7 +17,9 @@ use crate::features::cache::CacheBucket;
 use crate::features::transactions::Registers;
 use crate::kv::atomic::not_atomic_error;
 use crate::kv::cache::OnMiss;
-use crate::kv::{Error, FloorToken, InternalCause, Lifetime, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest};
+use crate::kv::{
+    Error, FloorToken, InternalCause, Lifetime, Outcome, ReadAnswer, ReadOptions, WriteAnswer, WriteRequest,
+};
 use crate::node::buckets::catalog::Catalog;
 use crate::node::buckets::locks::LockSupport;
 use crate::node::state::NodeState;
@@ -156,9 +158,12 @@ impl AtomicRequests {
             trace: options.trace.map(|trace| trace.id),
         };
 
-        let AtomicResult { applied, counted, explain, .. } = self.apply(id, plan).await?;
+        let AtomicResult { mut applied, counted, explain, .. } = self.apply(id, plan).await?;
         if applied.replayed {
             self.node.metrics.quorum.replays.inc();
+        }
+        if request.needs_read_after(&applied) {
+            applied = Applied { replayed: applied.replayed, ..Box::pin(self.read_touched(id, time)).await? };
         }
 
         // A cache remembers only the writes that have changed the key, and only until it evicts the key.
@@ -167,6 +172,19 @@ impl AtomicRequests {
         let explain = with_trace_id(options.trace, explain);
         let answer = request.into_answer(applied, counted, explain, self.node.estimated_time());
         answer.map_err(|error| Error { internal_cause, ..error })
+    }
+
+    /// Reads a key after its touch. The result can be that of a later write.
+    async fn read_touched(&self, id: &ObjectId, time: TimeLimit) -> Result<Applied, Error> {
+        let left = || self.node.env.time_left(time);
+        let read = async {
+            let found = self.apply_at_quorum(id, Operation::new(Action::Read), left()).await?;
+            elements::assemble(self, id, found, left()).await
+        };
+        read.await.map_err(|error| {
+            let detail = format!("the expiry was changed, but the value could not be read: {}", error.detail);
+            Error { outcome: Outcome::Unknown, detail, ..error }
+        })
     }
 }
 

@@ -18,6 +18,7 @@ use crate::features::feed::FeedHost;
 use crate::kv::{ChangeOptions, ChangePage, Error, ReadAnswer, ReadOptions, views};
 use crate::node::buckets::catalog::Catalog;
 use crate::node::buckets::changes::BucketChanges;
+use crate::node::buckets::existence::ExistenceCheck;
 use crate::node::buckets::locks::LockSupport;
 use crate::node::state::NodeState;
 use crate::platform::env::BoxFuture;
@@ -28,6 +29,7 @@ use crate::protocol::types::{Bucket, ObjectId};
 pub(crate) struct Requests {
     pub(super) node: Arc<NodeState>,
     pub(super) catalog: Catalog,
+    pub(super) existence: ExistenceCheck,
     pub(crate) atomic: AtomicRequests,
     pub(super) store: Arc<StoreRequests>,
     pub(super) caches: Arc<CacheRequests>,
@@ -40,7 +42,14 @@ impl Requests {
         caches.serve();
         let locks = LockSupport::new(node, changes);
         let atomic = AtomicRequests { node: Arc::clone(node), catalog: catalog.clone(), locks };
-        Self { node: Arc::clone(node), catalog: catalog.clone(), atomic, store, caches }
+        Self {
+            node: Arc::clone(node),
+            catalog: catalog.clone(),
+            existence: ExistenceCheck::new(node),
+            atomic,
+            store,
+            caches,
+        }
     }
 
     /// Observes a client's read, and passes it to the service for its kind of bucket.

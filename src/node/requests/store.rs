@@ -10,6 +10,7 @@ use crate::kv::mergeable::tokens_of;
 use crate::kv::{
     ContextToken, ETag, Error, ErrorCode, FloorToken, ReadAnswer, ReadOptions, SiblingView, Value, WriteAnswer,
     WriteRequest, check_write, expired, open_context, open_floor, payload_of, request_of, requested_lifetime, views,
+    views_without_overwritten,
 };
 use crate::node::buckets::catalog::Catalog;
 use crate::node::state::NodeState;
@@ -126,10 +127,19 @@ impl StoreRequests {
         let mut wrote = self.node.coordinator.admit_write(id, write).await?;
         admitted.confirm()?;
         wrote.explain = with_trace_id(options.trace, wrote.explain);
-        Ok(Self::write_response(&keys, id, wrote, began))
+
+        // A touch shows what a read would.
+        let views = if request.is_touch() && via != Via::Store { views_without_overwritten } else { views };
+        Ok(Self::write_response(&keys, id, wrote, began, views))
     }
 
-    fn write_response(keys: &TokenKeys, id: &ObjectId, wrote: CoordinatedWrite, now: Wall) -> WriteAnswer {
+    fn write_response(
+        keys: &TokenKeys,
+        id: &ObjectId,
+        wrote: CoordinatedWrite,
+        now: Wall,
+        views: fn(&Object, Wall) -> Vec<SiblingView>,
+    ) -> WriteAnswer {
         // A context must cover only values that the client has seen.
         let shown = wrote.alone || wrote.object.is_some();
         let (context, floor) = keys.sign_both(id, wrote.generation, &wrote.context);

@@ -146,6 +146,13 @@ impl Requests {
         time: TimeLimit,
         first: Option<FirstAttempt>,
     ) -> Result<WriteAnswer, Error> {
+        // A client that expects a cache creates it again when `check_supported` refuses its write.
+        if !request.requires_cache
+            && let Some(check) = self.existence.before_write(&request.id.bucket, time)
+        {
+            check.await?;
+        }
+
         let (service, rules) = self.resolve(&request.id.bucket, time).await?;
         self.check_supported(&request, &service)?;
         let attempt = Attempt { time, first, rules: request.rules(rules) };

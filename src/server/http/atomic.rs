@@ -90,9 +90,11 @@ pub(super) fn authorize_write(api: &Api, caller: &Caller<'_>, request: &WriteReq
     Ok(())
 }
 
-/// Converts a write's error. After a failed condition, the response has the key's current ETag.
-pub(super) fn write_problem(error: Error, is_linearizable: bool) -> Problem {
+/// Converts a write's error. After a failed condition, the response has the key's current ETag, and its value if the caller
+/// `may_read` that.
+pub(super) fn write_problem(error: Error, is_linearizable: bool, may_read: bool) -> Problem {
     let Some(version) = error.current_version() else { return error.into() };
-    let problem = Problem::from(error).header(header::ETAG, &format!("\"{version}\""));
+    let current = error.current_value().filter(|_| may_read).map(wire::EnvelopeSibling::from);
+    let problem = Problem::from(error).current(current).header(header::ETAG, &format!("\"{version}\""));
     if is_linearizable { problem.header(headers::VERSION, &version.to_string()) } else { problem }
 }

@@ -1,6 +1,6 @@
 //! Handlers for `/v1/buckets`, `/v1/buckets/{bucket}`, and its `purge` and `stranded`.
 //!
-//! Any node can serve them. Updating a configured bucket requires `If-Match`, which prevents lost updates. The response
+//! Any node can serve them. A PUT to a configured bucket requires `If-Match`, which prevents lost updates. The response
 //! is sent once the change is committed, flushed by a majority of members, and in use on all that are up. Its
 //! `waits_for` field lists the members that may still use the previous layout or settings.
 
@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::{OptionFuture, join};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
+use super::access::Caller;
 use super::body::refuse_options;
 use super::params;
 use super::problem::Problem;
@@ -16,8 +17,10 @@ use super::route_table::{Call, Reply, json};
 use crate::kv::admin::{BucketDetails, BucketSpec, BucketView, Precondition, PurgeOptions};
 use crate::kv::ensure::CONFIRM_TIMEOUT;
 use crate::kv::{Error, ListCursor, Outcome};
+use crate::node::EnsureRequest;
 use crate::platform::security::tokens::Right;
 use crate::protocol::types::Bucket;
+use crate::server::listener::access::Requirement;
 
 /// Default timeout of a bucket change. It allows time for an earlier change to finish first.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -67,14 +70,47 @@ pub(super) async fn put(call: Call<'_>) -> Result<Reply, Problem> {
     let guard = parse_precondition(&call.parts.headers)?;
     let caller = call.caller;
     let spec: BucketSpec = call.json_body().await?;
-    // Requests that were authorized before the cache existed can still reach the backing bucket through it.
-    if let Some(backing) = &spec.backing {
-        let backing = Bucket::new(backing).map_err(|invalid| Problem::bad_parameter(format!("backing: {invalid}")))?;
-        caller.require(Right::Read, &backing)?;
-        caller.require(Right::Write, &backing)?;
-    }
+    authorize_backing(caller, &spec)?;
     let (details, created) = node.set_bucket(bucket, spec, guard, timeout).await?;
     bucket_response(if created { StatusCode::CREATED } else { StatusCode::OK }, details)
+}
+
+/// Ensures the named settings. Only a request that changes them needs the manage right, and is audited.
+pub(super) async fn patch(call: Call<'_>) -> Result<Reply, Problem> {
+    let Call { api, caller, .. } = call;
+    let bucket = &call.bucket()?;
+    let timeout = call.timeout(DEFAULT_TIMEOUT)?;
+    let needs_confirmation = call.query.flag("confirm")?;
+    if parse_precondition(&call.parts.headers)? != Precondition::default() {
+        return Err(Problem::bad_parameter("a PATCH of a bucket takes no If-Match or If-None-Match; use a PUT"));
+    }
+    let named = &serde_json::Value::Object(call.json_body().await?);
+
+    let mut action = None;
+    let authorize = |spec: &BucketSpec| {
+        caller.require(Right::Manage, bucket)?;
+        action = action.take().or_else(|| caller.audit(Requirement::Bucket(Right::Manage)));
+        authorize_backing(caller, spec)
+    };
+    let result =
+        api.node.ensure_settings(EnsureRequest { bucket, named, needs_confirmation, timeout }, authorize).await;
+
+    let answer = result.and_then(|(ensured, created)| {
+        let status = if created { StatusCode::CREATED } else { StatusCode::OK };
+        Ok(with_etag(status, &ensured.details.view, json(&ensured)?))
+    });
+    if let Some(action) = &mut action {
+        action.finish(answer.as_ref().map_or_else(Problem::status, Reply::status));
+    }
+    answer
+}
+
+/// Requests that were authorized before a cache existed can still reach its backing bucket through it.
+fn authorize_backing(caller: &Caller<'_>, spec: &BucketSpec) -> Result<(), Problem> {
+    let Some(backing) = &spec.backing else { return Ok(()) };
+    let backing = Bucket::new(backing).map_err(|invalid| Problem::bad_parameter(format!("backing: {invalid}")))?;
+    caller.require(Right::Read, &backing)?;
+    caller.require(Right::Write, &backing)
 }
 
 pub(super) async fn delete(call: Call<'_>) -> Result<Reply, Problem> {
@@ -139,12 +175,15 @@ fn purge_problem(mut error: Error, before: u64) -> Problem {
 }
 
 fn bucket_response(status: StatusCode, details: BucketDetails) -> Result<Reply, Problem> {
-    let mut response: Reply = json(&details)?;
+    Ok(with_etag(status, &details.view, json(&details)?))
+}
+
+fn with_etag(status: StatusCode, view: &BucketView, mut response: Reply) -> Reply {
     *response.status_mut() = status;
-    if let Some(tag) = details.view.etag.as_ref().and_then(|tag| HeaderValue::try_from(format!("\"{tag}\"")).ok()) {
+    if let Some(tag) = view.etag.as_ref().and_then(|tag| HeaderValue::try_from(format!("\"{tag}\"")).ok()) {
         response.headers_mut().insert(header::ETAG, tag);
     }
-    Ok(response)
+    response
 }
 
 /// Parses `If-Match` (one tag or `*`) and `If-None-Match` (only `*`).
@@ -177,7 +216,7 @@ mod tests {
     fn destructive_change_with_unknown_outcome_has_no_retry_advice() {
         let problem = |code, outcome| purge_problem(Error::new(code, outcome, "not in time"), 3).document();
         let unknown = problem(ErrorCode::Undecided, Outcome::Unknown);
-        assert_eq!((unknown.status, unknown.retry), (504, None));
+        assert_eq!((unknown.status, unknown.retryable, unknown.retry), (504, false, None));
         assert!(unknown.detail.contains("its generation was 3"), "{}", unknown.detail);
         let undecided = || Error::new(ErrorCode::Undecided, Outcome::Unknown, "");
         assert_eq!(delete_problem(undecided(), false).document().retry, None);

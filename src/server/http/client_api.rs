@@ -15,7 +15,9 @@ use super::{backups, batch, buckets, changes, discovery, elements, lists, range_
 use crate::kv::ErrorCode;
 use crate::kv::admin::archives::ArchiveReport;
 use crate::kv::admin::backups::PartDocument;
-use crate::kv::admin::{BucketDetails, BucketList, BucketSpec, MemberIdentity, Owners, RoutingTable, WithDegraded};
+use crate::kv::admin::{
+    BucketDetails, BucketList, BucketSpec, EnsuredBucket, MemberIdentity, Owners, RoutingTable, WithDegraded,
+};
 use crate::kv::wire::batch::{BatchDocument, Results};
 use crate::kv::wire::changes::{ChangeDocument, ChangePageDocument, CursorLine, InvalidationsDocument};
 use crate::kv::wire::elements::{AppendDocument, ElementsDocument};
@@ -58,6 +60,7 @@ const WRITES: &[Code] = &[
     of(ErrorCode::WriteTimeout),
     of(ErrorCode::DiskFull),
     codes::BUCKET_FULL,
+    of(ErrorCode::NotKnown),
 ];
 pub(super) const BUCKET: &[Code] = &[codes::BAD_BUCKET, of(ErrorCode::NotServing)];
 /// Errors from committing a bucket change through consensus.
@@ -81,6 +84,29 @@ const PRECONDITION_ERRORS: &[Code] = &[of(ErrorCode::PreconditionFailed), of(Err
 /// Returns a schema that accepts any body.
 fn any_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({})
+}
+
+/// Returns the schema of the settings that a request ensures.
+fn named_settings_schema(generator: &mut SchemaGenerator) -> Schema {
+    let mut schema = <BucketSpec as schemars::JsonSchema>::json_schema(generator).to_value();
+    schema["description"] =
+        "The settings to change. The others stay. A null resets a setting, or a region's count.".into();
+    if let Some(fields) = schema["properties"].as_object_mut() {
+        // A generated client would send these, and so reset what its caller has not named.
+        fields.values_mut().filter_map(|field| field.as_object_mut()).for_each(|field| drop(field.remove("default")));
+    }
+
+    let regions = &mut schema["properties"]["regions"];
+    regions["type"] = serde_json::json!(["object", "null"]);
+    regions["additionalProperties"]["type"] = serde_json::json!(["integer", "null"]);
+    schema["properties"]["reset"] = serde_json::json!({
+        "type": "array",
+        "items": {"type": "string"},
+        "description": "Settings to reset before the others apply, such as `ttl`, `regions` or `regions.eu`.",
+    });
+
+    generator.definitions_mut().insert("NamedSettings".to_owned(), schema);
+    Schema::new_ref("#/components/schemas/NamedSettings".to_owned())
 }
 
 /// Returns the schema of a streamed key listing.
@@ -176,7 +202,7 @@ const PATCH_OBJECT: Endpoint = Endpoint {
     method: Verb::Patch,
     id: "patchObject",
     description: "Update a counter, set or map, or add to a decimal integer atomically in a linearizable bucket or a \
-     cache without a source. With `touch`, change only the expiry of any key. Also needs the read right",
+     cache without a source. With `touch`, change only the expiry of any key, and with `return=body` get its value. Also needs the read right",
     parameters: fields::PATCH,
     headers: fields::PATCH_REQUEST_HEADERS,
     body: Some(json_of::<crate::kv::Update>()),
@@ -185,7 +211,7 @@ const PATCH_OBJECT: Endpoint = Endpoint {
         Success { description: "the new value, as text or in the JSON envelope", ..OBJECT_RESPONSE },
         NO_CONTENT,
     ],
-    problems: &[OBJECT, QUORUM, WRITES, &[of(ErrorCode::NotKnown), of(ErrorCode::LayoutRefused)]],
+    problems: &[OBJECT, QUORUM, WRITES, &[of(ErrorCode::LayoutRefused)]],
     ..PUT_OBJECT
 };
 const DELETE_OBJECT: Endpoint = Endpoint {
@@ -204,6 +230,7 @@ const DELETE_OBJECT: Endpoint = Endpoint {
 
 const BUCKET_RESPONSE: Success =
     Success { headers: fields::BUCKET_RESPONSE_HEADERS, ..ok(&[json_of::<BucketDetails>()]) };
+const ENSURED_RESPONSE: Success = Success { forms: &[json_of::<EnsuredBucket>()], ..BUCKET_RESPONSE };
 
 pub(super) const TABLE: &[Endpoint] = &[
     GET_OBJECT,
@@ -350,6 +377,24 @@ pub(super) const TABLE: &[Endpoint] = &[
         ],
         problems: &[BUCKET, CHANGE, PRECONDITION_ERRORS, &[of(ErrorCode::NotYet)]],
         serve: Some(|call| Box::pin(buckets::put(call))),
+    },
+    Endpoint {
+        method: Verb::Patch,
+        path: "/v1/buckets/{bucket}",
+        id: "ensureBucket",
+        requires: Requirement::AnyRight,
+        description: "Create a bucket if needed, and change only the named settings. Needs the manage right unless they \
+         already hold",
+        parameters: &["confirm", "timeout"],
+        body: Some(BodyFormat { media_type: JSON, schema: named_settings_schema }),
+        example: r#"{"w":"all","ttl":null}"#,
+        answers: &[
+            Success { status: 201, description: "the bucket was created", ..ENSURED_RESPONSE },
+            Success { description: "the bucket has the settings", ..ENSURED_RESPONSE },
+        ],
+        problems: &[BUCKET, CHANGE, &[of(ErrorCode::NotYet)]],
+        serve: Some(|call| Box::pin(buckets::patch(call))),
+        ..GET
     },
     Endpoint {
         method: Verb::Delete,

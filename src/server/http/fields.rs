@@ -25,6 +25,8 @@ enum ValueFormat {
     Number(u64, u64),
     /// Text matching this regular expression.
     Pattern(&'static str),
+    /// Like `Pattern`, with a description for people.
+    Form(&'static str, &'static str),
     Text,
     /// Text in a parameter that may be given several times.
     Repeated,
@@ -35,15 +37,20 @@ const fn field(name: &'static str, format: ValueFormat, description: &'static st
 }
 
 const BOOLEAN: ValueFormat = ValueFormat::OneOf(&["true", "false", "on", "off", "yes", "no", "1", "0"]);
-const BASE64: &str = "^([A-Za-z0-9_-]{4})*([A-Za-z0-9_-]{2}(==)?|[A-Za-z0-9_-]{3}=?)?$";
+const BASE64: ValueFormat =
+    ValueFormat::Form("^([A-Za-z0-9_-]{4})*([A-Za-z0-9_-]{2}(==)?|[A-Za-z0-9_-]{3}=?)?$", "base64");
 pub(super) const INDEX_NAME: &str = "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$";
-const LIFETIME: ValueFormat = ValueFormat::Pattern("^(never|0*[1-9][0-9]*(ms|s|m|h|d)?)$");
+const LIFETIME: ValueFormat = ValueFormat::Form("^(never|0*[1-9][0-9]*(ms|s|m|h|d)?)$", "a duration, or `never`");
 /// An opaque token issued by a node, to be sent back unchanged.
 const TOKEN: ValueFormat = ValueFormat::Pattern("^[A-Za-z0-9_-]{2,}$");
-const LEVEL: ValueFormat =
-    ValueFormat::Pattern("^([1-9][0-9]?|one|two|three|quorum|all|local_one|local_quorum|each_quorum)$");
-const WRITE_LEVEL: ValueFormat =
-    ValueFormat::Pattern("^([1-9][0-9]?|one|two|three|quorum|all|local_one|local_quorum|each_quorum|any)$");
+const LEVEL: ValueFormat = ValueFormat::Form(
+    "^([1-9][0-9]?|one|two|three|quorum|all|local_one|local_quorum|each_quorum)$",
+    "a number, `one`, `two`, `three`, `quorum`, `all`, `local_one`, `local_quorum`, `each_quorum`",
+);
+const WRITE_LEVEL: ValueFormat = ValueFormat::Form(
+    "^([1-9][0-9]?|one|two|three|quorum|all|local_one|local_quorum|each_quorum|any)$",
+    "a number, `one`, `two`, `three`, `quorum`, `all`, `local_one`, `local_quorum`, `each_quorum`; for a write, `any`",
+);
 
 /// Returns all query parameters.
 pub(super) fn parameters() -> impl Iterator<Item = &'static FieldSpec> {
@@ -60,7 +67,7 @@ const PARAMETERS: &[FieldSpec] = &[
     field("sloppy", BOOLEAN, "whether fallback nodes count in place of owners that are down"),
     field(
         "timeout",
-        ValueFormat::Pattern("^0*(([1-9]|[12][0-9]|30)s|([1-9][0-9]{0,3}|[12][0-9]{4}|30000)ms)$"),
+        ValueFormat::Form("^0*(([1-9]|[12][0-9]|30)s|([1-9][0-9]{0,3}|[12][0-9]{4}|30000)ms)$", "a duration"),
         "time limit, such as `250ms` or `2s`; at most 30s",
     ),
     field(
@@ -69,7 +76,7 @@ const PARAMETERS: &[FieldSpec] = &[
         "return the timings of each replica and step, in the `explain` field of a JSON body or else in `Quorate-Explain` \
          (base64url JSON)",
     ),
-    field("key_b64", ValueFormat::Pattern(BASE64), "the key in base64url or base64, instead of in the path"),
+    field("key_b64", BASE64, "the key in base64url or base64, instead of in the path"),
     field(
         "repair",
         ValueFormat::OneOf(&["sync", "async", "off"]),
@@ -99,24 +106,28 @@ const PARAMETERS: &[FieldSpec] = &[
         "key prefix: up to 1,024 arbitrary bytes, percent-decoded once. `+` is a space, except in a range delete, which \
          needs `%20`; `%2B` is a plus sign",
     ),
-    field("prefix_b64", ValueFormat::Pattern(BASE64), "the key prefix in base64url or base64"),
+    field("prefix_b64", BASE64, "the key prefix in base64url or base64"),
     field("start", ValueFormat::Text, "inclusive lower bound of the keys, also with `reverse`; encoded like `prefix`"),
-    field("start_b64", ValueFormat::Pattern(BASE64), "`start` in base64url or base64"),
+    field("start_b64", BASE64, "`start` in base64url or base64"),
     field("end", ValueFormat::Text, "exclusive upper bound of the keys, also with `reverse`; encoded like `prefix`"),
-    field("end_b64", ValueFormat::Pattern(BASE64), "`end` in base64url or base64"),
+    field("end_b64", BASE64, "`end` in base64url or base64"),
     field(
         "delimiter",
         ValueFormat::Text,
         "return one folder in place of the keys that agree up to the first delimiter after the prefix; encoded like `prefix`",
     ),
-    field("delimiter_b64", ValueFormat::Pattern(BASE64), "`delimiter` in base64url or base64"),
+    field("delimiter_b64", BASE64, "`delimiter` in base64url or base64"),
     field(
         "compact",
         BOOLEAN,
         "return each key and value once, as text where possible, and without dots and write times",
     ),
     field("reverse", BOOLEAN, "list the highest key or term first"),
-    field("index", ValueFormat::Pattern(INDEX_NAME), "list the rows of this secondary index, ordered by its fields"),
+    field(
+        "index",
+        ValueFormat::Form(INDEX_NAME, "an index's name"),
+        "list the rows of this secondary index, ordered by its fields",
+    ),
     field(
         "eq",
         ValueFormat::Repeated,
@@ -153,7 +164,11 @@ const PARAMETERS: &[FieldSpec] = &[
         "add each bucket's size and its requests in the last minute, by querying every member",
     ),
     field("confirm", BOOLEAN, "fetch the settings from a majority of the members first, or fail with 503"),
-    field("bucket", ValueFormat::Pattern("^[A-Za-z0-9._-]{1,128}$"), "count only the requests to this bucket"),
+    field(
+        "bucket",
+        ValueFormat::Form("^[A-Za-z0-9._-]{1,128}$", "a bucket's name"),
+        "count only the requests to this bucket",
+    ),
     field("top", ValueFormat::Number(1, 100), "rows in each ranking (default 10)"),
     field("all", BOOLEAN, "also list the buckets that have data but no settings, by querying every member"),
     field(
@@ -169,7 +184,7 @@ const PARAMETERS: &[FieldSpec] = &[
     field("pause", BOOLEAN, "with `complete`, make the bucket's transactions wait while the page is read"),
     field(
         "wait",
-        ValueFormat::Pattern("^([0-9]{1,5}ms|([12]?[0-9]{1,2}|300)s|[0-5]m)$"),
+        ValueFormat::Form("^([0-9]{1,5}ms|([12]?[0-9]{1,2}|300)s|[0-5]m)$", "a duration"),
         "time to wait for a change, such as `30s`; at most 5m. A read waits until the ETag differs from \
          `If-None-Match`, or without that header until the key has a value. A stream ends after this time without a \
          change",
@@ -181,7 +196,7 @@ const PARAMETERS: &[FieldSpec] = &[
     ),
     field(
         "for",
-        ValueFormat::Pattern("^[0-9]{1,3}(ms|s)$"),
+        ValueFormat::Form("^[0-9]{1,3}(ms|s)$", "a duration"),
         "with `pause`, the time after which the worker resumes, unless it was paused without one; at most 1h",
     ),
     field("offset", ValueFormat::Number(0, i64::MAX as u64), "the position in a snapshot's file; default 0"),
@@ -337,7 +352,7 @@ const META: FieldSpec = field(
 );
 const METADATA: FieldSpec = field(
     "Quorate-Metadata",
-    ValueFormat::Pattern(BASE64),
+    BASE64,
     "further user metadata, as a JSON object in base64url: the entries beyond 64, and those that a header would alter",
 );
 pub(super) const CONSISTENCY: FieldSpec = field("Quorate-Consistency", WRITE_LEVEL, "same as `consistency=`");
@@ -538,12 +553,27 @@ impl FieldSpec {
         matches!(self.format, ValueFormat::Repeated)
     }
 
+    /// Describes the allowed values, for the API reference.
+    pub(super) fn values(&self) -> String {
+        match self.format {
+            ValueFormat::OneOf(["true", "false", ..]) => "`true`, `false`".to_owned(),
+            ValueFormat::OneOf(words) => format!("`{}`", words.join("`, `")),
+            ValueFormat::Number(min, max) if max > u64::from(u32::MAX) => format!("{min} or more"),
+            ValueFormat::Number(min, max) => format!("{min} to {max}"),
+            ValueFormat::Form(_, description) => description.to_owned(),
+            ValueFormat::Pattern(_) | ValueFormat::Text => "text".to_owned(),
+            ValueFormat::Repeated => "text, repeatable".to_owned(),
+        }
+    }
+
     /// Returns the JSON schema of the value.
     pub(super) fn schema(&self) -> Value {
         match self.format {
             ValueFormat::OneOf(words) => json!({"type": "string", "enum": words}),
             ValueFormat::Number(min, max) => json!({"type": "integer", "minimum": min, "maximum": max}),
-            ValueFormat::Pattern(pattern) => json!({"type": "string", "pattern": pattern}),
+            ValueFormat::Pattern(pattern) | ValueFormat::Form(pattern, _) => {
+                json!({"type": "string", "pattern": pattern})
+            }
             ValueFormat::Text => json!({"type": "string"}),
             ValueFormat::Repeated => json!({"type": "array", "items": {"type": "string"}}),
         }

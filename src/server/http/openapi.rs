@@ -294,6 +294,7 @@ fn parameters(endpoint: &Endpoint) -> Vec<Value> {
     let in_query = in_query.filter_map(|name| fields::parameter(name)).map(|field| {
         let mut entry =
             json!({"name": field.name, "in": "query", "description": field.description, "schema": field.schema()});
+        entry["x-values"] = field.values().into();
         if field.name == "key_b64" {
             entry["required"] = true.into();
             entry["example"] = "YmVu".into();

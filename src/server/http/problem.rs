@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::codes::{self, Code};
 use super::explain::Explained;
-use crate::kv::wire::{Envelope, ProblemDocument};
+use crate::kv::wire::{Envelope, EnvelopeSibling, ProblemDocument};
 use crate::kv::{Error, ErrorCode, ErrorReason, Outcome, wire};
 use crate::platform::env::Entropy;
 use crate::protocol::types::InvalidBucket;
@@ -38,7 +38,9 @@ impl Problem {
     /// Creates an error with an HTTP-specific code and outcome `not_applied`.
     pub(super) fn new(code: Code, detail: impl Into<String>) -> Self {
         let refused = Error::bad_parameter(detail);
-        let mut document = ProblemDocument::of(refused, code.status.as_u16(), code.title, None);
+        let may_pass = [codes::BAD_BODY, codes::BODY_TIMEOUT, codes::ORIGIN_FAILED, codes::RATE_LIMITED];
+        let retry = may_pass.contains(&code).then_some("later");
+        let mut document = ProblemDocument::of(refused, code.status.as_u16(), code.title, retry);
         document.kind = wire::problem_type(code.name);
         code.name.clone_into(&mut document.code);
         Self(Box::new(Inner { document, envelope: None, headers: HeaderMap::new() }))
@@ -69,29 +71,27 @@ impl Problem {
             if code == codes::RATE_LIMITED
                 && let Some(delay) = error.retry_after
             {
-                problem.0.document.retry = Some("later".to_owned());
                 problem.0.document.retry_after_ms = u64::try_from(delay.as_millis()).ok();
             }
             return problem;
         }
 
         let Code { status, title, .. } = codes::of(error.code);
-        let retry = match (error.outcome, error.code) {
-            _ if reason == Some(ErrorReason::RetryTooOld) => None,
-            (_, ErrorCode::ReadTimeout) => Some("now"),
-            // Retrying a commit is safe, because the same plan produces the same layout.
-            (_, ErrorCode::Undecided | ErrorCode::SessionUnmet) => Some("later"),
-            (Outcome::Unknown, _) if writes => Some("same-idempotency-key"),
-            _ if status.as_u16() == 503 || error.code == ErrorCode::IdempotencyInFlight => Some("later"),
-            _ => None,
-        };
+        let retry = retry_advice(&error, status, writes);
         let document = ProblemDocument::of(error, status.as_u16(), title, retry);
         Self(Box::new(Inner { document, envelope: None, headers: HeaderMap::new() }))
     }
 
     /// Removes the retry advice.
     pub(super) fn without_retry(mut self) -> Self {
+        self.0.document.retryable = false;
         self.0.document.retry = None;
+        self
+    }
+
+    /// Adds the value that has failed a condition.
+    pub(super) fn current(mut self, current: Option<EnvelopeSibling>) -> Self {
+        self.0.document.current = current;
         self
     }
 
@@ -202,6 +202,22 @@ impl From<Error> for Problem {
     }
 }
 
+/// Returns how to retry a request, or `None` if that is useless or harmful.
+fn retry_advice(error: &Error, status: StatusCode, writes: bool) -> Option<&'static str> {
+    match error.code {
+        // A retry only gets older, and a loss waits for an operator.
+        _ if matches!(error.reason(), Some(ErrorReason::RetryTooOld | ErrorReason::DataLost)) => None,
+        ErrorCode::ReadTimeout => Some("now"),
+        // Retrying a commit is safe, because the same plan produces the same layout.
+        ErrorCode::Undecided | ErrorCode::SessionUnmet => Some("later"),
+        _ if writes && error.outcome == Outcome::Unknown => Some("same-idempotency-key"),
+        _ if error.outcome == Outcome::Applied => None,
+        ErrorCode::NotYet => None,
+        ErrorCode::IdempotencyInFlight => Some("later"),
+        _ => (status.is_server_error() || error.retry_after.is_some()).then_some("later"),
+    }
+}
+
 /// Returns a `Retry-After` value of at least `retry_after_ms`, jittered so that clients do not all retry together.
 fn retry_after_seconds(retry_after_ms: Option<u64>, entropy: &Entropy) -> u64 {
     let min = retry_after_ms.unwrap_or(0).div_ceil(1_000).max(1);
@@ -234,7 +250,7 @@ impl Overloaded<'_> {
         if !request_id.is_empty() {
             let _ = write!(body, r#""request_id":"{request_id}","#);
         }
-        let _ = write!(body, r#""retry":"later","retry_after_ms":{retry_after_ms},"detail":"#);
+        let _ = write!(body, r#""retryable":true,"retry":"later","retry_after_ms":{retry_after_ms},"detail":"#);
         let _ = serde_json::to_writer(&mut body, detail);
         body.push(b'}');
 
@@ -262,6 +278,31 @@ impl Overloaded<'_> {
 mod tests {
     use super::*;
     use crate::platform::env::Env;
+
+    #[test]
+    fn every_error_states_whether_a_retry_is_useful() {
+        let refused = |code| Error::refused(code, "");
+        let busy = Error { retry_after: Some(std::time::Duration::ZERO), ..refused(ErrorCode::LayoutConflict) };
+        let cases: [(Problem, bool); 12] = [
+            (refused(ErrorCode::QuorumUnavailable).into(), true),
+            // A transaction has locked the key.
+            (refused(ErrorCode::WriteTimeout).into(), true),
+            (refused(ErrorCode::DiskFull).into(), true),
+            (busy.into(), true),
+            (Error::origin_failure("down").into(), true),
+            (Problem::new(codes::BODY_TIMEOUT, ""), true),
+            (refused(ErrorCode::LayoutConflict).into(), false),
+            (refused(ErrorCode::NotYet).into(), false),
+            (refused(ErrorCode::DiskFull).with_reason(ErrorReason::BucketFull).into(), false),
+            (refused(ErrorCode::QuorumUnavailable).with_reason(ErrorReason::DataLost).into(), false),
+            (Error::retry_too_old().into(), false),
+            (Problem::unrouted(), false),
+        ];
+        for (problem, expected) in cases {
+            let body = serde_json::json!(problem.document());
+            assert_eq!((body["retryable"].as_bool(), body["retry"].is_string()), (Some(expected), expected), "{body}");
+        }
+    }
 
     #[test]
     fn fast_overload_response_matches_the_regular_one() {

@@ -45,6 +45,8 @@ fn expected_denial(token: &str, method: &str, path: &str) -> Option<u16> {
         }
         ("reader", "/v1/buckets/{bucket}/archive") => method == "POST",
         ("manager", "/v1/buckets/{bucket}/archive") => method == "DELETE",
+        // It needs the manage right only for a change.
+        ("reader" | "writer", "/v1/buckets/{bucket}") if method == "PATCH" => true,
         ("reader", _) => reads && path.starts_with("/v1"),
         ("writer", "/v1/buckets/{bucket}") => reads,
         ("writer" | "manager", _) if path.contains("/indexes") => reads || token == "manager",
@@ -160,6 +162,41 @@ async fn conditions_and_increments_need_the_read_right() {
     }
     let delete = r#"curl -s -X DELETE -H "Authorization: Bearer $(cat writer.token)" -H 'If-Match: *'"#;
     site.assert_prints(&format!("{delete} $CLIENT/v1/kv/carts/a"), "no read right on bucket carts");
+}
+
+#[tokio::test]
+async fn ensure_needs_the_manage_right_only_for_a_change() {
+    let _cpu = crate::support::cpu::shared().await;
+    let site = start();
+    let ensure = async |token, body| send(&site, token, "PATCH /v1/buckets/carts", body).await.0;
+    assert_eq!(ensure("writer", r#"{"w": "all"}"#).await, 403);
+    assert_eq!(ensure("manager", r#"{"w": "all"}"#).await, 201);
+    assert_eq!(ensure("reader", r#"{"w": "all"}"#).await, 200);
+    assert_eq!(ensure("reader", r#"{"w": null}"#).await, 403);
+
+    let cache = r#"{"role": "cache", "backing": "carts"}"#;
+    assert_eq!(send(&site, "other", "PATCH /v1/buckets/other-cache", cache).await.0, 403);
+    let is_audited = |line: &&str| line.contains("action") && line.contains("PATCH") && line.contains("/carts");
+    wait_for_log(&site.nodes[0], "/v1/buckets/other-cache", 2);
+    assert_eq!(site.nodes[0].log().lines().filter(is_audited).count(), 1);
+}
+
+#[tokio::test]
+async fn writer_gets_no_value_from_a_touch_or_a_failed_condition() {
+    let _cpu = crate::support::cpu::shared().await;
+    let site = start();
+    assert_eq!(send(&site, "root", "PUT /v1/buckets/carts", r#"{"role": "cache"}"#).await.0, 201);
+    assert_eq!(send(&site, "writer", "PUT /v1/kv/carts/k", "private").await.0, 204);
+    assert_eq!(send(&site, "writer", "PATCH /v1/kv/carts/k?touch=true&return=body", "").await.0, 403);
+
+    // In a cache, this is the one write that has a condition and needs no read right.
+    for (token, is_shown) in [("writer", false), ("root", true)] {
+        let curl =
+            format!(r#"curl -s -X PUT -H "Authorization: Bearer $(cat {token}.token)" -H 'Quorate-Context: absent'"#);
+        let output = format!("{curl} -d v $CLIENT/v1/kv/carts/k?keep_ttl=true | tee failed.json");
+        site.assert_prints(&output, "precondition_failed");
+        site.assert_prints("grep -c '\"current\"' failed.json || true", if is_shown { "1" } else { "0" });
+    }
 }
 
 #[tokio::test]

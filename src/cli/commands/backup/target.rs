@@ -86,9 +86,15 @@ impl Target<'_> {
     pub(super) async fn prepare(&self) -> Result<BucketView, Failure> {
         let Self { client, bucket, .. } = self;
         let view = self.view().await?;
-        if view.configured || !self.original.is_configured && view.kind() == Some(self.original.kind) {
+        let has_defaults = !self.original.is_configured && view.kind() == Some(self.original.kind);
+        if view.configured || has_defaults && !self.is_addressable() {
             return Ok(view);
         }
+        let details = client.bucket_details(bucket, TIMEOUT).await.map_err(Failure::from_read_error)?;
+        if has_defaults && !details.needs_creation {
+            return Ok(view);
+        }
+
         let guard = Precondition { matches: None, absent: true };
         let create = async |settings| client.set_bucket(bucket, &Value::Object(settings), &guard, TIMEOUT).await;
         let mut settings = self.settings(&view);
@@ -112,7 +118,6 @@ impl Target<'_> {
             details.only_listed_regions || details.view.regions.values().any(|count| *count == 0)
         });
         // Only the operator can say where such a bucket may be, unless there is no choice.
-        let details = client.bucket_details(bucket, TIMEOUT).await.map_err(Failure::from_read_error)?;
         let may_move = !excludes_region || details.placement.is_some_and(|placement| placement.replicas.len() == 1);
         let created = match create(settings.clone()).await {
             Err(error)

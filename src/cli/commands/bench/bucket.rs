@@ -28,7 +28,7 @@ pub(super) struct BenchBucket {
 
 impl BenchBucket {
     /// Opens `--bucket` or creates a bucket. Creation is a layout change, which would stay pending while a member is
-    /// down, so the benchmark then uses a bucket without settings.
+    /// down, so the benchmark then uses a bucket without settings, if the cluster allows that.
     pub(super) async fn open(client: &Client, args: &BenchArgs, env: &Env) -> Result<Self, Failure> {
         if let Some(name) = &args.bucket {
             return Self::named(client, name).await?.require_repeatable_writes();
@@ -36,6 +36,10 @@ impl BenchBucket {
         let unconfigured = Self::named(client, &format!("bench-{:016x}", env.entropy.u64())).await?;
         if !args.keep
             && let Some(down) = down_nodes(&owners(client, &unconfigured.name).await?).next()
+            && client
+                .bucket_details(&unconfigured.name, scratch_bucket::TIMEOUT)
+                .await
+                .is_ok_and(|it| !it.needs_creation)
         {
             note(&format!("note: {down} is down, so the run creates no bucket; its writes carry contexts and a TTL"));
             let preload = Duration::from_secs(args.keys / PRELOADED_KEYS_PER_SECOND);

@@ -58,6 +58,8 @@ macro_rules! settings {
             #[schemars(with = "serde_json::Value")] etag: IgnoredAny,
             #[schemars(with = "serde_json::Value")] max_clock_drift: IgnoredAny,
             #[schemars(with = "serde_json::Value")] placement: IgnoredAny,
+            #[schemars(with = "serde_json::Value")] needs_creation: IgnoredAny,
+            #[schemars(with = "serde_json::Value")] confirmed: IgnoredAny,
         }
 
         /// The gossiped settings of a bucket. A rule that is `None` follows the default. A store's cache settings are zero.
@@ -138,6 +140,9 @@ macro_rules! settings {
             /// The replicas that the settings amount to.
             #[serde(default, skip_serializing_if = "Option::is_none")]
             pub placement: Option<Placement>,
+            /// Whether the bucket is not configured, and takes writes only if it has data or an index. Absent if not.
+            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+            pub needs_creation: bool,
             $($($(#[$rail_view_attr])* pub $name: $rail,)?)*
         }
 

@@ -29,6 +29,8 @@ use crate::server::listener::work_budget::WorkReservation;
 pub(super) struct WriteHead {
     request: WriteRequest,
     max_body: usize,
+    /// Whether the caller has the read right.
+    may_read: bool,
 }
 
 /// Parses the query and headers of a write, and checks the rights that they need.
@@ -80,8 +82,9 @@ pub(super) async fn parse_write(
         caller.require(Right::Read, &request.id.bucket)?;
     }
 
+    let may_read = caller.has(Right::Read, &request.id.bucket);
     let max_body = if request.ignores_limits { LARGEST_OBJECT as usize } else { limits.max_value };
-    Ok(WriteHead { request, max_body })
+    Ok(WriteHead { request, max_body, may_read })
 }
 
 /// Receives the body of a write, and performs it. With a `Quorate-Lease` header, it reports on a load instead of writing.
@@ -97,7 +100,7 @@ pub(super) async fn handle_write(
 
     let headers = std::mem::take(&mut parts.headers);
     match params::header_text(&headers, wire::cache::LEASE)? {
-        None => submit(api, head.request, headers, started).await,
+        None => submit(api, head, headers, started).await,
         Some(lease) => {
             cache::update_lease(api, head.request, lease).await?;
             Ok(with_headers(StatusCode::NO_CONTENT, Headers::new(headers), Bytes::new()))
@@ -109,7 +112,7 @@ pub(super) async fn handle_write(
 async fn receive_body<'a>(
     api: &'a Api,
     connection: &Connection,
-    WriteHead { request, max_body }: &mut WriteHead,
+    WriteHead { request, max_body, may_read }: &mut WriteHead,
     parts: &Parts,
     body: &mut Option<Incoming>,
 ) -> Result<(Option<BodyReservation<'a>>, Option<WorkReservation<'a>>), Problem> {
@@ -134,14 +137,16 @@ async fn receive_body<'a>(
     };
 
     // Check again: during the upload, the token may have been revoked or the bucket may have got a backing bucket.
-    atomic::authorize_write(api, &Caller::authenticate(api, parts, connection.remote, None)?, request)?;
+    let caller = Caller::authenticate(api, parts, connection.remote, None)?;
+    atomic::authorize_write(api, &caller, request)?;
+    *may_read = caller.has(Right::Read, &request.id.bucket);
     Ok(memory)
 }
 
 /// Submits a write to the node, and builds the response.
 async fn submit(
     api: &Api,
-    mut request: WriteRequest,
+    WriteHead { mut request, may_read, .. }: WriteHead,
     headers: HeaderMap,
     started: Mono,
 ) -> Result<ObjectResponse, Problem> {
@@ -155,7 +160,8 @@ async fn submit(
         request.add_delay(api.env.clock.now().since(started));
     }
 
-    let mut answer = api.kv.submit(request).await.map_err(|error| atomic::write_problem(error, has_version))?;
+    let mut answer =
+        api.kv.submit(request).await.map_err(|error| atomic::write_problem(error, has_version, may_read))?;
 
     let mut reservation = api.responses.reservation();
     reservation.force(response_size::of_write(&answer, wants_envelope));
