@@ -8,7 +8,18 @@ from collections.abc import Iterable
 from functools import cache
 from typing import Any
 
-from quorate import JSON, Client, Delete, Lock, NotAppliedError, Put, RequestError, Transaction, UnknownOutcomeError
+from quorate import (
+    JSON,
+    Client,
+    ConditionFailedError,
+    Delete,
+    Lock,
+    NotAppliedError,
+    Put,
+    RequestError,
+    Transaction,
+    UnknownOutcomeError,
+)
 
 Items = list[str]
 
@@ -55,6 +66,16 @@ def run(op: str, endpoint: str, bucket: str, key: str, argument: Any, handle: An
             return items.touch(key, **options)
         case "increment":
             return items.increment(key, **options)
+        case "get_and_touch":
+            return items.get_and_touch(key, **options).value
+        case "increment_with_expiry":
+            total, expires_at = items.increment_with_expiry(key, **options)
+            return [total, expires_at and round(expires_at.timestamp() * 1000)]
+        case "claim":
+            try:
+                items.put(key, [argument], if_absent=True)
+            except ConditionFailedError as error:
+                return {"etag": error.etag, "value": error.current and error.current.value}
         case "remove":
             items.patch(key, remove=[argument], **options)
         case "update" | "update_atomically":

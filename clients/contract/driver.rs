@@ -77,7 +77,7 @@ impl Driver {
     fn connect(&self, endpoint: &str) -> (Client, NearCache) {
         let connect = || {
             let env = Env { clock: self.clock.clone(), ..Env::real() };
-            let client = Client::new(ClientConfig::new([endpoint]), env).unwrap().without_routing();
+            let client = Client::new(ClientConfig::new(endpoint.split(',')), env).unwrap().without_routing();
             (client.clone(), NearCache::with_clock(client, 1 << 20, Duration::from_secs(600), self.clock.clone()))
         };
         self.clients.lock().unwrap().entry(endpoint.to_owned()).or_insert_with(connect).clone()
@@ -111,6 +111,18 @@ impl Driver {
             "touch" if call.options.get("ttl").is_some_and(|ttl| ttl == "never") => json!(bucket.persist(key).await?),
             "touch" => json!(bucket.touch(key).await?),
             "increment" => json!(bucket.increment(key, 1).await?),
+            "get_and_touch" => json!(bucket.get_and_touch(key).await?),
+            "increment_with_expiry" => {
+                let (sum, expires_at) = bucket.increment_with_expiry(key, 1).await?;
+                json!([sum, expires_at.map(|at| at.0)])
+            }
+            "claim" => match bucket.put_if_absent(key, &[item()].into()).await {
+                Err(HandleError::ConditionFailed { current, value, .. }) => {
+                    let value = value.map(|bytes| serde_json::from_slice::<Value>(&bytes).unwrap());
+                    json!({"etag": current.map(|version| version.to_string()), "value": value})
+                }
+                result => result.map(|_| Value::Null)?,
+            },
             "remove" => json!(adjust(client.open_bucket(&call.bucket)?).sets().remove(key, &item()).await?),
             "update" => json!(bucket.update(key, merged).await?),
             "update_entry" => {

@@ -2,7 +2,15 @@
 
 import { createInterface } from 'node:readline';
 
-import { Client, json, type Lock, NotAppliedError, RequestError, UnknownOutcomeError } from 'quorate';
+import {
+  Client,
+  ConditionFailedError,
+  json,
+  type Lock,
+  NotAppliedError,
+  RequestError,
+  UnknownOutcomeError,
+} from 'quorate';
 
 type Options = Record<string, unknown>;
 
@@ -65,6 +73,19 @@ async function run({ op, key, argument, ...call }: Call): Promise<unknown> {
       return bucket.touch(key, options);
     case 'increment':
       return Number(await bucket.increment(key, 1, options));
+    case 'get_and_touch':
+      return (await bucket.getAndTouch(key, options)).value;
+    case 'increment_with_expiry': {
+      const { value, expiresAt } = await bucket.incrementWithExpiry(key, 1, options);
+      return [Number(value), expiresAt?.getTime() ?? null];
+    }
+    case 'claim':
+      try {
+        return void (await bucket.put(key, [item], { ifAbsent: true }));
+      } catch (error) {
+        if (!(error instanceof ConditionFailedError)) throw error;
+        return { etag: error.etag, value: error.current?.value ?? null };
+      }
     case 'remove':
       return void (await bucket.patch(key, { remove: [item] }, options));
     case 'update':

@@ -526,6 +526,62 @@ def a_delete_that_races_with_an_update_is_visible(case: Case) -> None:
         equal(case.near.get(), {"values": [["c", "d"]], "has_concurrent_delete": False})
 
 
+# Results that save a read
+
+
+@scenario("touch", LIBRARIES)
+@scenario("touch", LIBRARIES, bucket={"mode": "lww"})
+@scenario("touch", LIBRARIES, bucket=LINEARIZABLE)
+def a_sliding_session_takes_one_request(case: Case) -> None:
+    equal(case.near.get_and_touch(ttl=HOUR), None)
+    case.seed("a", ttl="10m")
+    before = case.siblings()[0]["expires_at"]
+
+    requests: list[Request] = []
+
+    def record(request: Request) -> httpx.Response:
+        requests.append(request)
+        return request.send()
+
+    with case.proxy(record) as handle:
+        equal(handle.get_and_touch(ttl=HOUR), ["a"])
+    equal([request.method for request in requests if request.path.startswith("/v1/kv")], ["PATCH"])
+    assert case.siblings()[0]["expires_at"] > before
+
+    case.near.delete()
+    equal(case.near.get_and_touch(ttl=HOUR), None)
+
+
+@scenario("touch", LIBRARIES)
+@scenario("touch", LIBRARIES, bucket=LINEARIZABLE)
+def a_retried_touch_shows_no_value_that_was_deleted_meanwhile(case: Case) -> None:
+    def delete_and_lose_response(request: Request) -> None:
+        request.send()
+        case.request("DELETE", w="all")
+
+    case.seed("a")
+    with case.on_first_write(delete_and_lose_response) as handle:
+        equal(handle.get_and_touch(ttl=HOUR), None)
+
+
+@scenario("increment", LIBRARIES, bucket=LINEARIZABLE)
+@scenario("increment", LIBRARIES, bucket={"mode": "counter"})
+def an_increment_returns_the_expiry_of_its_sum(case: Case) -> None:
+    equal(case.near.increment_with_expiry(), [1, None])
+    total, expires_at = case.near.increment_with_expiry(ttl=HOUR)
+    stored = datetime.fromisoformat(case.siblings()[0]["expires_at"])
+    equal([total, expires_at], [2, round(stored.timestamp() * 1000)])
+    equal(case.near.increment_with_expiry(ttl=2 * HOUR, keep_ttl=True), [3, expires_at])
+
+
+@scenario("conditions", LIBRARIES, bucket=LINEARIZABLE)
+def a_failed_condition_has_the_current_value_unless_that_is_large(case: Case) -> None:
+    equal(case.near.claim("first"), None)
+    equal(case.far.claim("second"), {"etag": case.request("GET")["etag"], "value": ["first"]})
+    case.seed("x" * 20_000)
+    equal(case.near.claim("third"), {"etag": case.request("GET")["etag"], "value": None})
+
+
 # Settings
 
 PROTECTED = {"protected": True}
@@ -553,6 +609,35 @@ def settings_that_hold_are_confirmed_without_a_write(case: Case) -> None:
     before = case.nodes.http.get(url).headers["etag"]
     equal(case.near.ensure_and_confirm(PROTECTED), True)
     equal(case.nodes.http.get(url).headers["etag"], before)
+
+
+@scenario("ensure", LIBRARIES, bucket=PROTECTED, alone=True)
+def ensure_takes_one_request_and_keeps_the_other_settings(case: Case) -> None:
+    methods: list[str] = []
+
+    def record(request: Request) -> httpx.Response:
+        methods.append(request.method)
+        return request.send()
+
+    with case.proxy(record) as handle:
+        handle.ensure({"max_siblings": 9})
+    view = case.nodes.http.get(f"{case.nodes.near}/v1/buckets/{case.bucket}").json()
+    equal([methods, view["max_siblings"], view["protected"]], [["PATCH"], 9, True])
+
+
+@scenario("ensure", LIBRARIES, bucket=PROTECTED, cut=True, alone=True)
+def a_later_endpoint_confirms_for_one_that_is_cut_off(case: Case) -> None:
+    equal(Handle(case, f"{case.nodes.far},{case.nodes.near}").ensure_and_confirm(PROTECTED), True)
+
+
+@scenario("errors", LIBRARIES)
+def a_touch_in_a_bucket_that_does_not_exist_is_an_error(case: Case) -> None:
+    problem = {"type": "", "title": "", "status": 404, "detail": "", "outcome": "not_applied"}
+    refusal = httpx.Response(404, json=problem | {"code": "not_known", "reason": "no_such_bucket"})
+    with case.proxy(lambda request: refusal if request.writes else request.send()) as handle:
+        for touch in (handle.touch, handle.get_and_touch):
+            with fails("not_applied"):
+                touch(ttl=HOUR)
 
 
 # Sleep of the machine. The driver's wall clock advances, and its monotonic clock does not.

@@ -3,6 +3,7 @@
 import json
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from functools import partial
 
 import httpx
 import pytest
@@ -20,34 +21,30 @@ def operator_sets(cluster, name, *settings):
     quorate("bucket", "set", name, *settings, "--endpoint", cluster.endpoints[0], "--timeout=30s", "--wait=30s")
 
 
+def changes_etag(cluster, name, **settings):
+    """Calls `ensure`, and returns whether that has written the settings."""
+    before = view(cluster, name)["etag"]
+    with Client(cluster.endpoints[0], timeout=30) as client:
+        client.bucket(name).ensure(**settings)
+    return view(cluster, name)["etag"] != before
+
+
 def ensure_through(respond, name, **settings):
-    """Returns the PUT requests that `ensure` has made."""
     with proxy(respond) as (url, requests), Client(url, timeout=30) as client:
         client.bucket(name).ensure(**settings)
-    return [request for request in requests if request.method == "PUT"]
+    return requests
 
 
 def test_it_creates_a_bucket_and_then_writes_nothing(cluster, key):
     settings = {"role": "cache", "ttl": timedelta(seconds=90), "stale_if_error": 0, "w": 2, "changes": False}
-
-    def forward(request):
-        return request.forward(cluster.endpoints[0])
-
-    assert ensure_through(forward, key, **settings)[0].headers["if-none-match"] == "*"
+    assert changes_etag(cluster, key, **settings)
     assert view(cluster, key).items() >= {"role": "cache", "ttl": "90s", "w": "2"}.items()
-    assert ensure_through(forward, key, **settings) == []
+    assert not changes_etag(cluster, key, **settings)
 
 
-def test_it_keeps_an_operators_earlier_and_concurrent_settings(cluster, key):
-    changes = ["max_siblings=9"]
-
-    def respond(request):
-        if request.method == "PUT" and changes:
-            operator_sets(cluster, key, changes.pop())
-        return request.forward(cluster.endpoints[0])
-
-    operator_sets(cluster, key, "w=all", "ttl=1h", "changes=true")
-    ensure_through(respond, key, ttl="never", r="quorum", w=None)
+def test_it_keeps_an_operators_settings(cluster, key):
+    operator_sets(cluster, key, "w=all", "ttl=1h", "changes=true", "max_siblings=9")
+    assert changes_etag(cluster, key, ttl="never", r="quorum", w=None)
     after = view(cluster, key)
     assert after.items() >= {"w": "all", "changes": True, "max_siblings": 9, "ttl": None}.items()
     assert after["defaults"] == ["blind_writes", "max_value", "max_object"]
@@ -76,32 +73,18 @@ def test_clients_that_set_different_settings_at_once_lose_none(cluster, key):
     assert confirmed.json().items() >= settings.items()
 
 
-def test_it_does_not_undo_a_change_that_follows_its_write(cluster, key):
-    changes = [("ttl=never", "w=all")]
-
-    def respond(request):
-        response = request.forward(cluster.endpoints[0])
-        if request.method == "PUT" and changes:
-            operator_sets(cluster, key, *changes.pop())
-        return response
-
-    assert len(ensure_through(respond, key, ttl=60)) == 1
-    assert view(cluster, key).items() >= {"ttl": None, "w": "all"}.items()
-
-
-def test_it_passes_on_unknown_settings_and_other_regions(cluster):
-    stored = view(cluster, "feed") | {"regions": {"eu": 2}, "newer": [1]}
-    puts = ensure_through(lambda _: httpx.Response(200, json=stored), "feed", regions={"us": 0}, newest=True)
-    assert len(puts) == 1
-    assert puts[0].headers["if-match"] == f'"{stored["etag"]}"'
-    assert json.loads(puts[0].body).items() >= {"regions": {"eu": 2, "us": 0}, "newer": [1], "newest": True}.items()
+def test_it_passes_on_unknown_settings_and_logs_a_new_buckets_warning(cluster, caplog):
+    created = view(cluster, "feed") | {"confirmed": True, "placement": {"warning": "a cut stops it"}}
+    [request] = ensure_through(lambda _: httpx.Response(201, json=created), "feed", regions={"us": 0}, newest=True)
+    assert json.loads(request.body) == {"regions": {"us": 0}, "newest": True, "reset": []}
+    assert "a cut stops it" in caplog.text
 
 
 def test_it_outlasts_a_busy_layout_and_a_lost_response(cluster, key):
     faults = [None, problem(409, "layout_refused", "not_applied")]
 
     def respond(request):
-        if request.method == "PUT" and faults:
+        if faults:
             if (fault := faults.pop()) is None:
                 request.forward(cluster.endpoints[0])
             return fault
@@ -112,10 +95,8 @@ def test_it_outlasts_a_busy_layout_and_a_lost_response(cluster, key):
     assert view(cluster, key)["ttl"] == "1m"
 
 
-def test_an_error_after_an_unknown_outcome_stays_unknown(cluster):
-    stored = httpx.Response(200, json=view(cluster, "feed"))
-    conflict, denial = problem(412, "precondition_failed", "not_applied"), problem(403, "forbidden", "not_applied")
-    responses = iter([stored, problem(504, "undecided", "unknown"), conflict, denial, denial])
+def test_an_error_after_an_unknown_outcome_stays_unknown():
+    responses = iter([problem(504, "undecided", "unknown"), problem(403, "forbidden", "not_applied")])
     with pytest.raises(UnknownOutcomeError, match="forbidden"):
         ensure_through(lambda _: next(responses), "feed", ttl=60)
 
@@ -128,51 +109,45 @@ def test_the_node_rejects_a_bad_setting(client, settings, cause):
 
 
 def test_it_keeps_a_bucket_in_its_listed_regions(cluster, key):
-    def forward(request):
-        return request.forward(cluster.endpoints[0])
-
     operator_sets(cluster, key, "w=all")
     [region] = view(cluster, key)["placement"]["replicas"]
     settings = {"regions": {region: 3}, "only_listed_regions": True, "n": 3}
-    ensure_through(forward, key, **settings)
-    assert ensure_through(forward, key, **settings) == []
-    ensure_through(forward, key, r="one")
+    assert changes_etag(cluster, key, **settings)
+    assert not changes_etag(cluster, key, **settings)
+    assert changes_etag(cluster, key, r="one")
     assert view(cluster, key).items() >= {"only_listed_regions": True, "r": "one", "w": "all"}.items()
 
 
 @pytest.mark.parametrize("nothing", [(None, None, None), (0, "0B", False)])
 def test_it_sets_keeps_and_removes_guard_rails(cluster, key, nothing):
-    def ensure(**settings):
-        return ensure_through(lambda request: request.forward(cluster.endpoints[0]), key, **settings)
-
+    ensure = partial(changes_etag, cluster, key)
     rails = {"max_rate": 500, "max_bytes": 3 << 29, "protected": True}
     ensure(**rails | {"max_bytes": "1.5GiB"})
     ensure(ttl=60)
     assert view(cluster, key).items() >= rails.items()
     for size in [3 << 29, str(3 << 29), "1536 mib", "1.610612736GB"]:
-        assert ensure(**rails | {"max_bytes": size}) == []
+        assert not ensure(**rails | {"max_bytes": size})
     with pytest.raises(NotAppliedError, match="max_bytes"):
         ensure(max_bytes="1.5 gallons")
     removal = dict(zip(rails, nothing, strict=True))
     ensure(**removal)
     assert not view(cluster, key).keys() & rails.keys()
-    assert ensure(**removal) == []
+    assert not ensure(**removal)
 
 
 def test_reset_restores_only_the_named_defaults(cluster, key):
-    def ensure(**settings):
-        return ensure_through(lambda request: request.forward(cluster.endpoints[0]), key, **settings)
-
+    ensure = partial(changes_etag, cluster, key)
     settings = {"r": "one", "ttl": 60, "sloppy": True, "changes": True, "max_value": 9, "max_rate": 500}
     defaults = view(cluster, key)
     ensure(w="all", regions={"default": 3}, **settings)
-    assert ensure(r=None) == ensure(r="one", reset=["r"]) == []
+    assert not ensure(r=None)
+    assert not ensure(r="one", reset=["r"])
     ensure(reset=[*settings, "regions.default"])
     after = view(cluster, key)
     assert after["w"] == "all"
     for name in [*settings, "regions"]:
         assert after.get(name) == defaults.get(name), name
-    assert ensure(reset=[*settings, "regions"]) == []
+    assert not ensure(reset=[*settings, "regions"])
     for invalid in ["ttl", ["tll"], ["mode"], [1]]:
         with pytest.raises((TypeError, ValueError), match="reset"):
             ensure(reset=invalid)
@@ -184,4 +159,4 @@ def test_a_cache_forgets_a_setting_that_was_reset(cluster, key):
         cache.ensure(role="cache", ttl=90, ttl_jitter=7)
         cache.ensure(reset=["ttl_jitter"])
         assert view(cluster, key)["ttl_jitter"] != 7
-        assert cache._core.cache.ensured == {"role": "cache", "ttl": 90}
+        assert cache._core.cache.ensured == {"role": "cache", "ttl": "90000ms"}

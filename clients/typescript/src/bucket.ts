@@ -2,8 +2,9 @@ import { batch, type BatchResult } from './batch.js';
 import { BUCKET, CALL, checked } from './checks.js';
 import { text } from './codecs.js';
 import type { Core } from './core.js';
-import { decodeEntry, required } from './decode.js';
+import { decodeEntry, decodeRead, required, type WireResult } from './decode.js';
 import { deleteRange } from './delete-range.js';
+import { encodeKey } from './encode.js';
 import { ensure, logUnconfirmed } from './ensure.js';
 import { NotAppliedError } from './errors.js';
 import { dropIndex, ensureIndex, indexes, type IndexStatus } from './indexes.js';
@@ -38,7 +39,7 @@ import type {
   UpdateOptions,
 } from './options.js';
 import { querySource } from './query.js';
-import type { ChangePage, Entry, Page, ReadResult, Row, WriteResult } from './results.js';
+import type { ChangePage, Entry, Page, ReadResult, Row, Sum, WriteResult } from './results.js';
 import { Floors } from './session.js';
 import { changes, count, keysOf, keySource, list, rangeSource, readPage, watch } from './streams.js';
 import { transact, type Transaction, transaction } from './transaction.js';
@@ -153,10 +154,16 @@ export class Bucket<T> {
   }
 
   /** Adds to a number in a counter, linearizable or cache bucket, and returns the sum. */
-  increment(key: Key, amount: number | bigint = 1, options?: PatchOptions): Promise<bigint> {
-    return this.#core.run({ ...options, op: 'increment', key, amount }, (result, keyB64) =>
-      BigInt(required('the sum', decodeEntry(keyB64, result, text).value)),
-    );
+  async increment(key: Key, amount: number | bigint = 1, options?: PatchOptions): Promise<bigint> {
+    return (await this.incrementWithExpiry(key, amount, options)).value;
+  }
+
+  /** Like `increment`, but also returns the time at which the sum expires, if it does. */
+  incrementWithExpiry(key: Key, amount: number | bigint = 1, options?: PatchOptions): Promise<Sum> {
+    return this.#core.run({ ...options, op: 'increment', key, amount }, (result, keyB64) => {
+      const { value, expiresAt } = required('the sum', decodeEntry(keyB64, result, text).siblings[0]);
+      return { value: BigInt(value), expiresAt };
+    });
   }
 
   /**
@@ -168,7 +175,19 @@ export class Bucket<T> {
     try {
       return await this.#core.run(step, () => true, (document) => ({ ...document, touch: true }));
     } catch (error) {
-      if (error instanceof NotAppliedError && error.code === 'not_known') return false;
+      if (hasNoValue(error)) return false;
+      throw error;
+    }
+  }
+
+  /** Like `touch`, but returns the key's siblings as `get` does, in the same request. */
+  async getAndTouch(key: Key, options: BucketOptions = {}): Promise<Entry<T>> {
+    const step = { ...checked(options, BUCKET), op: 'patch', key } as const;
+    const decode = (result: WireResult, keyB64: string) => decodeRead(keyB64, result, this.#core.codec);
+    try {
+      return await this.#core.run(step, decode, (document) => ({ ...document, touch: true, return: 'body' }));
+    } catch (error) {
+      if (hasNoValue(error)) return decodeEntry(encodeKey(key), { siblings: [] }, this.#core.codec);
       throw error;
     }
   }
@@ -266,4 +285,9 @@ export class Bucket<T> {
   changes(options: FeedOptions = {}): AsyncGenerator<ChangePage<T>, void> {
     return changes(this.#core, options);
   }
+}
+
+/** Returns whether a touch has failed because its key has no value. */
+function hasNoValue(error: unknown): boolean {
+  return error instanceof NotAppliedError && error.code === 'not_known' && error.reason !== 'no_such_bucket';
 }

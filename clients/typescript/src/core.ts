@@ -4,6 +4,7 @@ import type { CacheState } from './cache-state.js';
 import type { Codec } from './codecs.js';
 import { ContextRead, implies, overlapsItself, usesExpiry } from './context-read.js';
 import {
+  decodeEntry,
   decodeRead,
   decodeWrite,
   type Reply,
@@ -202,7 +203,14 @@ export class Core<T> {
         this.record(document, held, result);
         return decode(result);
       };
-      return await this.call(objectRequest(this.name, document, waitMs), decodeReply, options);
+      try {
+        return await this.call(objectRequest(this.name, document, waitMs), decodeReply, options);
+      } catch (error) {
+        if (error instanceof ConditionFailedError) {
+          error.decodeCurrent((one) => decodeEntry(document.key_b64, { siblings: [one] }, this.codec).siblings[0]);
+        }
+        throw error;
+      }
     };
     const sendWithValidFloor = () =>
       sendOnce().catch((error: unknown) => {

@@ -33,6 +33,8 @@ interface Problem {
   retry_after_ms?: number | null;
   condition?: number;
   recorded?: boolean;
+  context?: string;
+  current?: WireSibling;
   explain?: unknown;
 }
 
@@ -160,6 +162,8 @@ export function decodeProblem(problem: Problem, retryAfterMs?: number, explain?:
     retryAfterMs: problem.retry_after_ms ?? retryAfterMs,
     condition: problem.condition,
     isRecorded: problem.recorded,
+    etag: problem.context === 'absent' ? undefined : problem.context,
+    encodedCurrent: problem.current,
     explain: decodeExplain(problem.explain ?? explain),
   };
 }

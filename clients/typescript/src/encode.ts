@@ -29,6 +29,7 @@ export interface Document extends Patch {
   expires_at?: string;
   keep_ttl?: true;
   touch?: true;
+  return?: 'body';
   one_round_trip?: true;
   overwrite?: true;
   context?: string;
@@ -163,6 +164,7 @@ export function encodeOperation<T>(operation: Operation<T>, codec: Codec<T>, def
 export function objectRequest(bucket: string, document: Document, waitMs = 0): Request {
   const { op, key_b64, r, w, sloppy, durable, repair, ttl, expires_at, if_match, value_b64 } = document;
   const { keep_ttl, touch, one_round_trip, overwrite } = document;
+  const writeOptions = { ttl, expires_at, keep_ttl, touch, one_round_trip, overwrite, return: document.return };
   const headers: Request['headers'] = {
     'quorate-context': document.context,
     'quorate-floor': document.floor,
@@ -180,7 +182,7 @@ export function objectRequest(bucket: string, document: Document, waitMs = 0): R
     method: op.toUpperCase(),
     // A key in the path would be subject to URL normalisation, such as the removal of `..`.
     path: `/v1/kv/${bucket}`,
-    query: { key_b64, r, w, sloppy, durable, repair, ttl, expires_at, keep_ttl, touch, one_round_trip, overwrite },
+    query: { key_b64, r, w, sloppy, durable, repair, ...writeOptions },
     headers,
     body: op === 'patch' ? formatJson(pick(document, PATCH_PARTS)) : value,
     writes: op !== 'get',

@@ -1,6 +1,8 @@
 // Errors. The class of a failed request's error shows whether the request may have been applied.
 
+import type { WireSibling } from './decode.js';
 import type { Explain } from './explain.js';
+import type { Sibling } from './results.js';
 
 export const ERROR_CODES = [
   'bad_body', 'bad_bucket', 'bad_context', 'bad_floor', 'bad_key', 'bad_parameter', 'body_timeout', 'bucket_full',
@@ -18,8 +20,9 @@ export const ERROR_CODES = [
 
 export const ERROR_REASONS = [
   'batch_full', 'bucket_full', 'changes_disabled', 'context_outdated', 'data_lost', 'decommissioned', 'disk_stalled',
-  'incomplete_listing', 'needs_patch', 'not_an_integer', 'not_linearizable', 'not_mergeable', 'origin_failed',
-  'overflow', 'protected', 'rate_limited', 'retry_too_old', 'transaction_too_large', 'transactions_unavailable',
+  'incomplete_listing', 'needs_patch', 'no_such_bucket', 'not_an_integer', 'not_linearizable', 'not_mergeable',
+  'origin_failed', 'overflow', 'protected', 'rate_limited', 'retry_too_old', 'transaction_too_large',
+  'transactions_unavailable',
 ] as const;
 
 /** The kind of failure, as in the HTTP reference. */
@@ -53,6 +56,9 @@ export interface Failure {
   isRecorded?: boolean;
   /** Whether this refusal may be the answer to a proxy's repeat. */
   isUnproven?: boolean;
+  etag?: string;
+  /** The encoded value that has failed a condition. */
+  encodedCurrent?: WireSibling;
 }
 
 /** The reason why a write that has only failed so far may apply anyway, from the weakest to the strongest. */
@@ -166,10 +172,27 @@ export class UnknownOutcomeError extends RequestError {
 export class ConditionFailedError extends NotAppliedError {
   /** In a transaction, the position of the first condition that did not hold. */
   readonly condition: number | undefined;
+  /** The ETag of the key's value, or `undefined` if it has none. A transaction reports none. */
+  readonly etag: string | undefined;
+  // A logged error must not show stored data.
+  readonly #encoded: WireSibling | undefined;
+  #current: Sibling<unknown> | undefined;
 
   constructor(failure: Failure) {
     super(failure);
     this.condition = failure.condition;
+    this.etag = failure.etag;
+    this.#encoded = failure.encodedCurrent;
+  }
+
+  /** The key's value. It can be `undefined` although there is an `etag`, for example above 16 KiB or in a batch. */
+  get current(): Sibling<unknown> | undefined {
+    return this.#current;
+  }
+
+  /** @internal */
+  decodeCurrent(decode: (encoded: WireSibling) => Sibling<unknown> | undefined): void {
+    this.#current = this.#encoded && decode(this.#encoded);
   }
 }
 

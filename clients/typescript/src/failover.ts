@@ -124,6 +124,11 @@ export class Nodes {
     this.#injectTrace = injectTrace;
   }
 
+  /** The number of endpoints. */
+  get count(): number {
+    return this.#endpoints.length;
+  }
+
   /** Sends a request until it succeeds, fails permanently or runs out of time or attempts. */
   async call<R>(request: Request, decode: (reply: Reply) => R, options: CallOptions): Promise<R> {
     const idempotencyKey = request.idempotencyKey ?? (request.writes ? randomId() : undefined);

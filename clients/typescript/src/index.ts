@@ -24,5 +24,5 @@ export type { Lock } from './lock.js';
 export type { NearCacheStats } from './near-table.js';
 export type * from './options.js';
 export type { CacheProblem, CacheProblemKind } from './problems.js';
-export { type ChangePage, Entry, type Page, ReadResult, Row, type Sibling, WriteResult } from './results.js';
+export { type ChangePage, Entry, type Page, ReadResult, Row, type Sibling, type Sum, WriteResult } from './results.js';
 export type { Transaction } from './transaction.js';

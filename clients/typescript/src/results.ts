@@ -93,6 +93,12 @@ export class WriteResult {
   ) {}
 }
 
+/** The result of an increment. */
+export interface Sum {
+  value: bigint;
+  expiresAt: Date | undefined;
+}
+
 /** A page of a change feed. Apply the changes in order, then store the cursor, even if there were none. */
 export interface ChangePage<T> {
   changes: Entry<T>[];

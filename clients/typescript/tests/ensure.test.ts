@@ -21,34 +21,31 @@ function operatorSets(name: string, ...settings: string[]): Promise<string> {
   return cluster.quorate('bucket', 'set', name, ...settings, ...flags);
 }
 
-/** Returns the PUT requests that `ensure` has made. */
+/** Calls `ensure`, and returns whether that has written the settings. */
+async function changesEtag(name: string, settings: BucketSettings): Promise<boolean> {
+  const { etag } = await view(name);
+  await new Client(cluster.endpoints[0]!).bucket(name).ensure(settings);
+  return (await view(name)).etag !== etag;
+}
+
 async function ensureThrough(respond: Parameters<typeof intercept>[0], name: string, settings: BucketSettings) {
   const { client, requests } = intercept(respond);
   await client.bucket(name).ensure(settings);
-  return requests.filter(({ method }) => method === 'PUT');
+  return requests;
 }
 
 test('ensure creates a bucket and then writes nothing', async () => {
   const name = randomUUID();
   const settings = { role: 'cache', ttlMs: 90_000, staleIfErrorMs: 0, w: 2, changes: false } as const;
-  const [creation] = await ensureThrough(({ forward }) => forward(), name, settings);
-  assert.equal(creation?.headers.get('if-none-match'), '*');
+  assert.ok(await changesEtag(name, settings));
   assertIncludes(await view(name), { role: 'cache', ttl: '90s', w: '2' });
-  assert.deepEqual(await ensureThrough(({ forward }) => forward(), name, settings), []);
+  assert.ok(!(await changesEtag(name, settings)));
 });
 
-test("ensure keeps an operator's earlier and concurrent settings", async () => {
+test("ensure keeps an operator's settings", async () => {
   const name = randomUUID();
-  let change: Promise<string> | undefined;
-  await operatorSets(name, 'w=all', 'ttl=1h', 'changes=true');
-  await ensureThrough(
-    async ({ method, forward }) => {
-      if (method === 'PUT') await (change ??= operatorSets(name, 'max_siblings=9'));
-      return forward();
-    },
-    name,
-    { ttlMs: Infinity, r: 'quorum', w: undefined },
-  );
+  await operatorSets(name, 'w=all', 'ttl=1h', 'changes=true', 'max_siblings=9');
+  assert.ok(await changesEtag(name, { ttlMs: Infinity, r: 'quorum', w: undefined }));
   const defaults = ['blind_writes', 'max_value', 'max_object'];
   assertIncludes(await view(name), { w: 'all', changes: true, max_siblings: 9, ttl: null, defaults });
 });
@@ -68,39 +65,24 @@ test('clients that set different settings at once lose none', async () => {
   assertIncludes(await view(`${name}?confirm=true`), { max_siblings: 9, max_rate: 500, w: 'all' });
 });
 
-test('ensure does not undo a change that follows its write', async () => {
-  const name = randomUUID();
-  let change: Promise<string> | undefined;
-  const puts = await ensureThrough(
-    async ({ method, forward }) => {
-      const response = await forward();
-      if (method === 'PUT') await (change ??= operatorSets(name, 'ttl=never', 'w=all'));
-      return response;
-    },
-    name,
-    { ttlMs: 60_000 },
-  );
-  assert.equal(puts.length, 1);
-  assertIncludes(await view(name), { ttl: null, w: 'all' });
-});
-
-test('ensure passes on unknown settings and other regions', async () => {
-  const stored = { ...(await view('feed')), regions: { eu: 2 }, newer: [1], etag: 'e' };
-  const settings = { regions: { us: 0 }, newestOne: true };
-  const puts = await ensureThrough(() => Response.json(stored), 'feed', settings);
-  assert.equal(puts.length, 1);
-  assert.equal(puts[0]?.headers.get('if-match'), '"e"');
-  assertIncludes(JSON.parse(puts[0].body as string), { regions: { eu: 2, us: 0 }, newer: [1], newest_one: true });
+test("ensure passes on unknown settings, and logs a new bucket's warning", async ({ mock }) => {
+  const warn = mock.method(console, 'warn', () => {});
+  const created = { ...(await view('feed')), confirmed: true, placement: { warning: 'a cut stops it' } };
+  const settings = { regions: { us: 0 }, newestOne: true, reset: ['regions.euWest', 'ttlMs'] } as const;
+  const requests = await ensureThrough(() => Response.json(created, { status: 201 }), 'feed', settings);
+  const bodies = requests.map(({ body }) => JSON.parse(body as string) as unknown);
+  assert.deepEqual(bodies, [{ regions: { us: 0 }, newest_one: true, reset: ['regions.euWest', 'ttl'] }]);
+  assert.ok(warn.mock.calls.some((call) => String(call.arguments[0]).includes('a cut stops it')));
 });
 
 test('ensure outlasts a busy layout and a lost response', async () => {
   const name = randomUUID();
-  let puts = 0;
+  let attempts = 0;
   await ensureThrough(
-    async ({ method, forward }) => {
-      if (method === 'PUT' && ++puts === 1) return problem(409, 'layout_refused', 'not_applied');
+    async ({ forward }) => {
+      if (++attempts === 1) return problem(409, 'layout_refused', 'not_applied');
       const response = await forward();
-      return method === 'PUT' && puts === 2 ? undefined : response;
+      return attempts === 2 ? undefined : response;
     },
     name,
     { ttlMs: 60_000 },
@@ -109,11 +91,7 @@ test('ensure outlasts a busy layout and a lost response', async () => {
 });
 
 test('an error of ensure after an unknown outcome stays unknown', async () => {
-  const responses = [
-    Response.json(await view('feed')),
-    problem(504, 'undecided', 'unknown'),
-    problem(412, 'precondition_failed', 'not_applied'),
-  ];
+  const responses = [problem(504, 'undecided', 'unknown')];
   const respond = () => responses.shift() ?? problem(403, 'forbidden', 'not_applied');
   const error = await failure(ensureThrough(respond, 'feed', { ttlMs: 60_000 }), UnknownOutcomeError);
   assert.equal(error.code, 'forbidden');
@@ -134,27 +112,27 @@ test('ensure sets, keeps and removes guard rails', async () => {
   ];
   for (const removal of removals) {
     const name = randomUUID();
-    const ensure = (settings: BucketSettings) => ensureThrough(({ forward }) => forward(), name, settings);
+    const ensure = (settings: BucketSettings) => changesEtag(name, settings);
     await ensure({ maxRate: 500, maxBytes: '1.5GiB', protected: true });
     await ensure({ ttlMs: 60_000, protected: undefined });
     assertIncludes(await view(name), { max_rate: 500, max_bytes: 3 << 29, protected: true });
     for (const maxBytes of [3 << 29, String(3 << 29), '1536 mib', '1.610612736GB']) {
-      assert.deepEqual(await ensure({ maxRate: 500, maxBytes, protected: true }), []);
+      assert.equal(await ensure({ maxRate: 500, maxBytes, protected: true }), false);
     }
     await assert.rejects(ensure({ maxBytes: '1.5 gallons' }), /max_bytes/);
     await ensure(removal);
     const after = await view(name);
     assert.deepEqual([after.max_rate, after.max_bytes, after.protected], [undefined, undefined, undefined]);
-    assert.deepEqual(await ensure(removal), []);
+    assert.equal(await ensure(removal), false);
   }
 });
 
 test('reset restores only the named defaults', async () => {
   const name = randomUUID();
-  const ensure = (settings: BucketSettings) => ensureThrough(({ forward }) => forward(), name, settings);
+  const ensure = (settings: BucketSettings) => changesEtag(name, settings);
   const defaults = await view(name);
   await ensure({ w: 'all', regions: { default: 3 }, r: 'one', ttlMs: 60_000, changes: true, maxValue: 9, maxRate: 50 });
-  assert.deepEqual(await ensure({ r: 'one', reset: ['r'] }), []);
+  assert.equal(await ensure({ r: 'one', reset: ['r'] }), false);
   const reset = ['r', 'ttlMs', 'changes', 'maxValue', 'maxRate'] as const;
   await ensure({ reset: [...reset, 'regions.default'] });
   const after = await view(name);
@@ -162,7 +140,7 @@ test('reset restores only the named defaults', async () => {
   for (const setting of ['r', 'ttl', 'changes', 'max_value', 'max_rate', 'regions']) {
     assert.deepEqual(after[setting], defaults[setting], setting);
   }
-  assert.deepEqual(await ensure({ reset: [...reset, 'regions', 'sloppy'] }), []);
+  assert.equal(await ensure({ reset: [...reset, 'regions', 'sloppy'] }), false);
   for (const invalid of ['ttlMs', ['ttl'], ['mode'], [1]]) {
     await assert.rejects(ensure({ reset: invalid as never }), /TypeError: .*reset/);
   }

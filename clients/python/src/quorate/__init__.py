@@ -21,7 +21,7 @@ from ._indexes import IndexProgress, IndexScope, IndexStatus
 from ._near_table import NearCacheStats
 from ._operations import Delete, Duration, Get, Increment, Key, Level, Operation, Patch, Put
 from ._problems import CacheProblem, CacheProblemKind
-from ._results import ChangePage, Entry, Page, ReadResult, Row, Scalar, Sibling, WriteResult
+from ._results import ChangePage, Entry, Page, ReadResult, Row, Scalar, Sibling, Sum, WriteResult
 from ._sync import Bucket, Client, Lock, Transaction
 
 __all__ = [
@@ -72,6 +72,7 @@ __all__ = [
     "Scalar",
     "Sibling",
     "SiblingsError",
+    "Sum",
     "Transaction",
     "UnknownOutcomeError",
     "WriteResult",

@@ -42,7 +42,7 @@ from ._operations import (
 from ._plan import Plan
 from ._problems import Reporter
 from ._query import Query, QueryCountOptions, QueryOptions, QueryPageOptions
-from ._results import ChangePage, Entry, Page, ReadResult, Row, WriteResult
+from ._results import ChangePage, Entry, Page, ReadResult, Row, Sum, WriteResult
 from ._runners import AsyncRunner
 from ._streams import (
     CountOptions,
@@ -198,6 +198,10 @@ class AsyncBucket(Generic[T]):
 
     async def increment(self, key: Key, amount: int = 1, **options: Unpack[IncrementOptions]) -> int:
         """Adds to a number in a counter, linearizable or cache bucket, and returns the sum."""
+        return (await self.increment_with_expiry(key, amount, **options)).value
+
+    async def increment_with_expiry(self, key: Key, amount: int = 1, **options: Unpack[IncrementOptions]) -> Sum:
+        """Like `increment`, but also returns the time at which the sum expires, if it does."""
         return await self._client._run(self._core.increment(Increment(key, amount, **options)))
 
     async def touch(self, key: Key, **options: Unpack[TouchOptions]) -> bool:
@@ -206,6 +210,10 @@ class AsyncBucket(Generic[T]):
         It never revives a key, and never undoes a concurrent write.
         """
         return await self._client._run(self._core.touch(Touch(key, **options)))
+
+    async def get_and_touch(self, key: Key, **options: Unpack[TouchOptions]) -> Entry[T]:
+        """Like `touch`, but returns the key's siblings as `get` does, in the same request."""
+        return await self._client._run(self._core.get_and_touch(Touch(key, **options)))
 
     async def patch(self, key: Key, **options: Unpack[PatchOptions]) -> ReadResult[T]:
         """Changes a counter, set or map with `add`, `remove`, `set`, `increment` and `clear`."""

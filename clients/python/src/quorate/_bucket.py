@@ -8,9 +8,9 @@ from typing import Any, Generic, Self, TypeVar
 
 from . import _wire as wire
 from ._cache_state import CacheState
-from ._codecs import Codec
+from ._codecs import TEXT, Codec
 from ._context_read import ContextRead, implies, overlaps_itself, uses_expiry
-from ._errors import ConditionFailedError, ErrorCode, NotAppliedError, unknown_if_repeat
+from ._errors import ConditionFailedError, ErrorCode, ErrorReason, NotAppliedError, unknown_if_repeat
 from ._failover import Nodes
 from ._http import Response
 from ._moment import Moment
@@ -18,7 +18,7 @@ from ._near_cache import SINGLE_REPLICA, NearCache
 from ._operations import Duration, Get, Increment, Key, Operation, Touch
 from ._plan import Plan
 from ._problems import CacheProblem, CacheProblemKind
-from ._results import ReadResult, WriteResult
+from ._results import Entry, ReadResult, Sum, WriteResult
 from ._session import Floors
 from ._wire import Document
 
@@ -202,7 +202,12 @@ class BucketCore(Generic[T]):
 
         request = wire.object_request(self.name, document)
         request.wait = wait
-        return (yield from self.nodes.call(request, decode_response, document.get("timeout")))
+        try:
+            return (yield from self.nodes.call(request, decode_response, document.get("timeout")))
+        except ConditionFailedError as error:
+            if current := error.args[0].current:
+                [error.current] = wire.decode_entry(document["key_b64"], [current], error.etag, self.codec).siblings
+            raise
 
     def context_read(self, operation: Operation[T], write: Document) -> Plan[ContextRead | None]:
         """Returns the reads that a write needs in order to replace the current values, or makes it an overwrite."""
@@ -294,16 +299,20 @@ class BucketCore(Generic[T]):
         """Runs a put or a delete."""
         return self._run(operation, wire.decode_write)
 
-    def increment(self, operation: Increment) -> Plan[int]:
-        return self._run(operation, lambda result: int(result["siblings"][0]["value"]))
+    def increment(self, operation: Increment) -> Plan[Sum]:
+        def decode(result: Document) -> Sum:
+            [total] = wire.decode_entry(result["key_b64"], result["siblings"], None, TEXT).siblings
+            return Sum(int(total.value), total.expires_at)
+
+        return self._run(operation, decode)
 
     def touch(self, operation: Touch) -> Plan[bool]:
-        try:
-            return (yield from self._run(operation, lambda _: True))
-        except NotAppliedError as error:
-            if error.code is not ErrorCode.NOT_KNOWN:
-                raise
-            return False
+        return _or_if_no_value(self._run(operation, lambda _: True), False)
+
+    def get_and_touch(self, operation: Touch) -> Plan[Entry[T]]:
+        operation.options["return"] = "body"
+        absent = wire.decode_entry(wire.encode_key(operation.key), [], None, self.codec)
+        return _or_if_no_value(self.read(operation), absent)
 
     def versioned_get(self, key: Key, options: dict[str, Any]) -> Plan[Get]:
         """Returns a get whose result has an ETag and a usable context. In a linearizable bucket that takes a quorum."""
@@ -311,3 +320,12 @@ class BucketCore(Generic[T]):
         if (yield from self.settings(options.get("timeout"))).max_clock_drift is not None:
             operation.options["r"] = "quorum"
         return operation
+
+
+def _or_if_no_value(touch: Plan[R], default: R) -> Plan[R]:
+    try:
+        return (yield from touch)
+    except NotAppliedError as error:
+        if error.code is not ErrorCode.NOT_KNOWN or error.reason is ErrorReason.NO_SUCH_BUCKET:
+            raise
+        return default

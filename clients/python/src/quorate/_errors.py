@@ -2,11 +2,14 @@
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum, auto
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ._explain import Explain
+
+if TYPE_CHECKING:
+    from ._results import Sibling
 
 
 class ErrorCode(StrEnum):
@@ -75,6 +78,7 @@ class ErrorReason(StrEnum):
     DISK_STALLED = auto()
     INCOMPLETE_LISTING = auto()
     NEEDS_PATCH = auto()
+    NO_SUCH_BUCKET = auto()
     NOT_AN_INTEGER = auto()
     NOT_LINEARIZABLE = auto()
     NOT_MERGEABLE = auto()
@@ -143,6 +147,9 @@ class Failure:
     """Whether the key has recorded this rejection under the idempotency key."""
     is_unproven: bool = False
     """Whether this refusal may be the answer to a proxy's repeat."""
+    etag: str | None = None
+    current: dict[str, Any] | None = field(default=None, repr=False)
+    """The encoded value that has failed a condition."""
 
     def doubt_after(self, earlier: Doubt) -> Doubt:
         """Returns the doubt about a write after this failure, given that from its earlier attempts."""
@@ -230,10 +237,17 @@ class UnknownOutcomeError(RequestError):
 class ConditionFailedError(NotAppliedError):
     """A write whose condition did not hold."""
 
+    # This keeps it out of a pickle, because its codec may be impossible to pickle.
+    __slots__ = ("current",)
+
     def __init__(self, failure: Failure) -> None:
         super().__init__(failure)
         self.condition = failure.condition
         """In a transaction, the position of the first condition that did not hold."""
+        self.etag = failure.etag
+        """The ETag of the key's value, or `None` if it has none. A transaction reports none."""
+        self.current: Sibling[Any] | None = None
+        """That value. It can be `None` although there is an `etag`, for example above 16 KiB or in a batch."""
 
 
 class CursorExpiredError(NotAppliedError):

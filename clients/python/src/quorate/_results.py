@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Generic, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
 from ._codecs import Codec
 from ._errors import SiblingsError
@@ -99,6 +99,13 @@ class WriteResult:
     """Whether an earlier request with the same idempotency key had applied the write."""
     explain: Explain | None = field(default=None, compare=False, repr=False, kw_only=True)
     """Set with `explain=True`."""
+
+
+class Sum(NamedTuple):
+    """The result of an increment."""
+
+    value: int
+    expires_at: datetime | None
 
 
 @dataclass(frozen=True)

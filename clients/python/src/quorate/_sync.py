@@ -43,7 +43,7 @@ from ._operations import (
 from ._plan import Plan
 from ._problems import Reporter
 from ._query import Query, QueryCountOptions, QueryOptions, QueryPageOptions
-from ._results import ChangePage, Entry, Page, ReadResult, Row, WriteResult
+from ._results import ChangePage, Entry, Page, ReadResult, Row, Sum, WriteResult
 from ._runners import BlockingRunner
 from ._streams import (
     CountOptions,
@@ -195,6 +195,10 @@ class Bucket(Generic[T]):
 
     def increment(self, key: Key, amount: int = 1, **options: Unpack[IncrementOptions]) -> int:
         """Adds to a number in a counter, linearizable or cache bucket, and returns the sum."""
+        return self.increment_with_expiry(key, amount, **options).value
+
+    def increment_with_expiry(self, key: Key, amount: int = 1, **options: Unpack[IncrementOptions]) -> Sum:
+        """Like `increment`, but also returns the time at which the sum expires, if it does."""
         return self._client._run(self._core.increment(Increment(key, amount, **options)))
 
     def touch(self, key: Key, **options: Unpack[TouchOptions]) -> bool:
@@ -203,6 +207,10 @@ class Bucket(Generic[T]):
         It never revives a key, and never undoes a concurrent write.
         """
         return self._client._run(self._core.touch(Touch(key, **options)))
+
+    def get_and_touch(self, key: Key, **options: Unpack[TouchOptions]) -> Entry[T]:
+        """Like `touch`, but returns the key's siblings as `get` does, in the same request."""
+        return self._client._run(self._core.get_and_touch(Touch(key, **options)))
 
     def patch(self, key: Key, **options: Unpack[PatchOptions]) -> ReadResult[T]:
         """Changes a counter, set or map with `add`, `remove`, `set`, `increment` and `clear`."""

@@ -27,7 +27,7 @@ FIRST_ATTEMPT = {"quorate-attempt": "first"}
 """Says that the client has just made up the idempotency keys. The age of a retry overrides it."""
 
 _MAX_KEY_BYTES = 1024
-_PARAMETERS = ("key_b64", "r", "w", "sloppy", "durable", "ttl", "expires_at", "repair")
+_PARAMETERS = ("key_b64", "r", "w", "sloppy", "durable", "ttl", "expires_at", "repair", "return")
 # A document has one of these only if it is true, so other code can test for its name.
 # A node, like many proxies, accepts fewer than 100 headers.
 _MAX_META_HEADERS = 64
@@ -252,6 +252,8 @@ def decode_problem(problem: Document, retry_after: float = 0, explain: Any = Non
         condition=problem.get("condition"),
         explain=decode_explain(problem.get("explain") or explain),
         is_recorded=problem.get("recorded") is True,
+        etag=None if problem.get("context") == "absent" else problem.get("context"),
+        current=problem.get("current"),
     )
 
 
