@@ -9,6 +9,7 @@
 # Use them from another terminal:
 #
 #   token=$(cat config/credentials/app.token) ca=config/credentials/ca.crt
+#   curl --cacert $ca --oauth2-bearer $token -X PATCH https://127.0.0.1:7400/v1/buckets/greetings    # creates the bucket
 #   curl -i --cacert $ca --oauth2-bearer $token -X PUT --data hello https://127.0.0.1:7400/v1/kv/greetings/world
 #   REDISCLI_AUTH=$token redis-cli -p 7403 --tls --cacert $ca SET greeting hello
 #   docker compose -f config/compose.yaml exec alpha quorate doctor

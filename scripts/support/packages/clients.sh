@@ -20,6 +20,12 @@ assert_strangers_are_refused() {
   prints '"unauthorized"' request -X POST "$1/v1/buckets/orders/purge"
 }
 
+# Creates the bucket `orders` through the node $1. The previous release has no PATCH for that.
+create_orders() { wait_until prints '"configured":true|"precondition_required"' request -X PUT "$1/v1/buckets/orders"; }
+
+# $1: URL of a node's client port.
+assert_misspelt_bucket_is_refused() { wait_until prints '"no_such_bucket"' request -X PUT "$1/v1/kv/ordres/key?timeout=20s"; }
+
 # Prints the URL of the bucket `orders`, or $2, at the node $1. The timeout allows for emulated machines.
 bucket_url() { echo "$1/v1/kv/${2:-orders}/KEY?timeout=10s"; }
 

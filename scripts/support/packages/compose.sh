@@ -116,6 +116,8 @@ test_compose() {
   # While podman runs a health check, an emulated node can miss the timeout.
   wait_until ssh alpha "$(documented config/compose.yaml redis-cli | grep doctor) $SLOW_MACHINE"
   assert_strangers_are_refused https://127.0.0.1:7400
+  assert_misspelt_bucket_is_refused https://127.0.0.1:7400
+  create_orders https://127.0.0.1:7400
   survive_container_faults
   prints '^hello$' request https://127.0.0.1:7410/v1/kv/greetings/world
   prints '^hello$' ssh alpha REDISCLI_AUTH="$(cat config/credentials/app.token)" \

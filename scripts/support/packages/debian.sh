@@ -66,6 +66,7 @@ deploy() {
   wait_until_all_safe
   wait_until ssh alpha "$(documented "$guide" 'quorate doctor') $SLOW_MACHINE"
   follow "$guide" 'quorate status'
+  create_orders "$(url_of alpha 7400)"
   for name in "${MACHINES[@]}"; do start_writer "$name" "$(bucket_url "$(url_of "$name" 7400)")"; done
   wait_for_writes "${MACHINES[@]}"
 }
@@ -164,6 +165,7 @@ test_debian() {
   boot_machines
   deploy "$PACKAGE"
   assert_strangers_are_refused "$(url_of alpha 7400)"
+  assert_misspelt_bucket_is_refused "$(url_of alpha 7400)"
   step "starting the backup timer and a follower"
   start_backups
   step "running a script, a reload, a rolling restart and a snapshot to another disk"

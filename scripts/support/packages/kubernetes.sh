@@ -82,6 +82,8 @@ test_stateful_set() {
   change follow docs/guides/packaging.md 'create namespace'
   follow docs/guides/packaging.md 'create configmap'
   use_credentials credentials
+  assert_misspelt_bucket_is_refused https://quorate.quorate.svc.cluster.local:7400
+  create_orders https://quorate.quorate.svc.cluster.local:7400
   start_writer client "$(bucket_url https://quorate.quorate.svc.cluster.local:7400)"
   wait_for_writes client
   assert_strangers_are_refused https://quorate.quorate.svc.cluster.local:7400

@@ -116,6 +116,8 @@ test_power_cuts() {
   restore_power
   install_package alpha "$PACKAGE"
   run_on alpha <<'END'
+# The writers create no buckets, so that a cut can hit only their writes.
+rm /etc/default/quorate
 for fs in ext4 xfs; do
   echo "LABEL=$fs /var/lib/quorate/$fs $fs X-mount.mkdir" >>/etc/fstab
   mount /var/lib/quorate/$fs

@@ -54,6 +54,7 @@ prints() {
 assert_only_tokens_get_in() {
   local url=https://$1:7400/v1 app=(--ca-file credentials/ca.crt --token-file credentials/app.token --endpoint "$1:7400")
   local redis=(redis-cli -h "$1" --tls --cacert credentials/ca.crt)
+  prints '"confirmed":true' curl -sk --oauth2-bearer "$(cat credentials/app.token)" -X PATCH "$url/buckets/redis1"
   prints tea eval "quorate put redis1 k tea --blind -w all ${app[*]} && quorate get redis1 k ${app[*]}"
   prints OK env REDISCLI_AUTH="$(cat credentials/app.token)" "${redis[@]}" SET k milk
   prints quorate_build_info curl -sk --oauth2-bearer "$(cat credentials/monitor.token)" "https://$1:7401/metrics"
@@ -68,6 +69,11 @@ assert_only_tokens_get_in() {
   prints NOAUTH "${redis[@]}" FLUSHALL
   assert_no_node_joins "$1" 'clear text is refused'
   prints tea quorate get redis1 k "${app[@]}"
+}
+
+# $1: the host name of a node.
+assert_misspelt_bucket_is_refused() {
+  prints '"no_such_bucket"' curl -sk --oauth2-bearer "$(cat credentials/app.token)" -X PUT "https://$1:7400/v1/kv/ordres/k"
 }
 
 # $1: the host name of a node. $2: the expected reason.
@@ -99,6 +105,7 @@ compose() {
   sed -n '/^secrets:/,$p' "$CHECKOUT/config/compose.yaml" | sed '1d; s/:$//; s/file://' | paste - - |
     while read -r name file; do cp "$file" "/run/secrets/$name"; done
   for index in 0 1 2; do start_node "${NODES[index]}" "$CHECKOUT/config/node$((index + 1)).toml"; done
+  assert_misspelt_bucket_is_refused beta
   assert_only_tokens_get_in beta
 }
 
@@ -111,6 +118,7 @@ kubernetes() {
     start_node "${NODES[index]}" "$CHECKOUT/packaging/kubernetes/quorate.toml" --name "quorate-$index" \
       --advertise "quorate-$index.quorate-peers:7402" --seed quorate-peers:7402 --bootstrap-expect 3
   done
+  assert_misspelt_bucket_is_refused quorate-1.quorate-peers
   assert_only_tokens_get_in quorate-1.quorate-peers
 }
 
@@ -135,6 +143,7 @@ capture() {
     guide_configuration "$name" | grep -v '^tls' >"$name.toml"
     start_node "$name" "$name.toml"
   done
+  prints '"confirmed":true' curl -s --oauth2-bearer "$(cat credentials/app.token)" -X PATCH alpha.example.net:7400/v1/buckets/b
   prints private-value eval "quorate put b private-key private-value --blind -w all ${app[*]} && quorate get b private-key -r all ${app[*]}"
   # The hello of a later connection shows that the recording has got this far.
   assert_no_node_joins alpha.example.net 'wrong cluster secret'
