@@ -44,6 +44,14 @@ async fn find_one_key(keys: usize) -> Result<()> {
     launcher.cluster.partitions = 1;
     let id_of = |number: usize| Ok(ObjectId::new(Bucket::new("b")?, Key::new(format!("key-{number:08}"))?));
 
+    // A restart empties the write buffers, where reading a leaf costs time for each write to it.
+    let nodes = launcher.start_seeds().await?;
+    settled(&nodes).await;
+    load(&nodes, 0..keys - 5000, id_of, 100, 1).await?;
+    for node in nodes {
+        node.shutdown_within(Duration::from_secs(5)).await?;
+    }
+
     for (is_first, state) in [(true, "5,000 writes later"), (false, "after a restart of both")] {
         let nodes = launcher.start_seeds().await?;
         settled(&nodes).await;
@@ -56,7 +64,6 @@ async fn find_one_key(keys: usize) -> Result<()> {
             sleep(Duration::from_millis(50)).await;
         }
         if is_first {
-            load(&nodes, 0..keys - 5000, id_of, 100, 1).await?;
             load(&nodes[..1], 0..1, id_of, 100, 2).await?;
             load(&nodes, keys - 5000..keys, id_of, 100, 1).await?;
             sleep(FRESH).await;
