@@ -19,6 +19,7 @@ from quorate import (
     RequestError,
     Transaction,
     UnknownOutcomeError,
+    WriteResult,
 )
 
 Items = list[str]
@@ -54,6 +55,11 @@ def run(op: str, endpoint: str, bucket: str, key: str, argument: Any, handle: An
             return {"values": entry.values, "has_concurrent_delete": entry.has_concurrent_delete}
         case "put":
             items.put(key, [argument], **options)
+        case "advance":
+            return not items.put(key, [argument], **options).superseded
+        case "batch_advance":
+            [written] = items.batch([Put(key, [argument], **options)])
+            return isinstance(written, WriteResult) and not written.superseded
         case "delete":
             items.delete(key, **options)
         case "batch_put" | "batch_delete":

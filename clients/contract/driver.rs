@@ -101,6 +101,7 @@ impl Driver {
                 json!(bucket.put_if_absent(key, &[item()].into()).await?.to_string())
             }
             "put" => json!(bucket.put(key, &[item()].into()).await?),
+            "advance" => json!(bucket.advance(key, &[item()].into()).await?),
             "delete" => json!(bucket.delete(key).await?),
             "batch_put" => {
                 // A single entry would not be sent as a batch.

@@ -10,6 +10,7 @@ import {
   NotAppliedError,
   RequestError,
   UnknownOutcomeError,
+  WriteResult,
 } from 'quorate';
 
 type Options = Record<string, unknown>;
@@ -58,6 +59,12 @@ async function run({ op, key, argument, ...call }: Call): Promise<unknown> {
     }
     case 'put':
       return void (await bucket.put(key, [item], options));
+    case 'advance':
+      return !(await bucket.put(key, [item], options)).superseded;
+    case 'batch_advance': {
+      const [result] = await bucket.batch([{ ...options, op: 'put', key, value: [item] }]);
+      return result instanceof WriteResult && !result.superseded;
+    }
     case 'delete':
       return void (await bucket.delete(key, options));
     case 'batch_put':

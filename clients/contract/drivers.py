@@ -127,6 +127,8 @@ class CommandDriver:
                 return {"values": values, "has_concurrent_delete": len(values) < len(siblings)}
             case "put":
                 run("put", *target, json.dumps([call.argument]))
+            case "advance":
+                return "superseded" not in json.loads(run("put", *target, json.dumps([call.argument]), "-ojson"))
             case "delete":
                 run("delete", *target, accepted=(not_found,))
             case "touch":

@@ -582,6 +582,26 @@ def a_failed_condition_has_the_current_value_unless_that_is_large(case: Case) ->
     equal(case.near.claim("third"), {"etag": case.request("GET")["etag"], "value": None})
 
 
+# Ordered buckets
+
+ORDERED = {"mode": "lww", "order_by": "/0"}
+
+
+@scenario("order", bucket=ORDERED, op="advance")
+@scenario("order", WITH_CALL_OPTIONS, bucket=ORDERED, op="batch_advance")
+def a_lower_value_succeeds_and_says_that_it_changed_nothing(case: Case, op: str) -> None:
+    equal(getattr(case.near, op)("b"), True)
+    equal(getattr(case.far, op)("a"), False)
+    equal(case.values(), [["b"]])
+
+    equal(getattr(case.far, op)("c"), True)
+    equal(case.values(), [["c"]])
+
+    case.near.delete()
+    equal(getattr(case.far, op)("d"), False)
+    equal(case.values(), [])
+
+
 # Settings
 
 PROTECTED = {"protected": True}

@@ -9,7 +9,7 @@ const MAX_TTL_S = 3650 * 86_400;
 
 export const liveOf = ({ siblings }) => siblings.filter((sibling) => !sibling.deleted);
 const contents = ({ value_b64, content_type, meta }) => JSON.stringify([value_b64, content_type, meta]);
-const expired = (detail) => new ApiError({ title: 'Nothing was saved', detail });
+const notSaved = (detail) => new ApiError({ title: 'Nothing was saved', detail });
 
 /** Returns whether a bucket refuses a change of a key that has changed since it was read. */
 export const isAtomic = ({ mode, role, origin, backing }) => mode === 'linearizable' || (role === 'cache' && !origin && !backing);
@@ -21,7 +21,7 @@ export const deletion = () => ({ op: 'delete' });
 /** Stores one sibling again, with the expiry that it has now. */
 export const keeping = (sibling) => (now) => {
   const current = now.siblings.find(({ dot }) => dot === sibling.dot) ?? liveOf(now).find((other) => contents(other) === contents(sibling));
-  if (!current && sibling.expires_at) throw expired('That sibling has expired or was replaced since you read it. Choose Read again.');
+  if (!current && sibling.expires_at) throw notSaved('That sibling has expired or was replaced since you read it. Choose Read again.');
   const { expires_at } = current ?? sibling;
   return { ...putOf(sibling), ...(expires_at ? { expires_at } : { ttl: 'never' }) };
 };
@@ -32,7 +32,7 @@ export const editing = (put, seen, { origin }) => (now) => {
   const ends = liveOf(liveOf(now).length ? now : seen).map(({ expires_at }) => (expires_at ? new Date(expires_at) : Infinity));
   const left = Math.ceil((Math.max(...ends) - Date.now()) / 1000);
   if (liveOf(now).length === 0) {
-    throw expired('The value has expired or was deleted since you read it. To store your draft anyway, give it a TTL.');
+    throw notSaved('The value has expired or was deleted since you read it. To store your draft anyway, give it a TTL.');
   }
   const ttl = left > MAX_TTL_S ? 'never' : `${Math.max(1, left)}s`;
   // The floor gives the coordinator the expiry that was just read, so `ttl` applies only if that passes meanwhile. A cache
@@ -59,8 +59,9 @@ export function useEdits(settings, etag) {
     const identity = JSON.stringify({ ...operation, ...(operation.keep_ttl && { ttl: undefined, floor: undefined }) });
     if (!sent.has(identity)) sent.set(identity, { ...operation, idempotency_key: randomKey() });
     // A batch carries metadata that a browser cannot put in a header.
-    const [{ status, outcome, error }] = (await request('POST', 'v1/batch', { json: { ops: [sent.get(identity)] } })).results;
+    const [{ status, outcome, error, superseded }] = (await request('POST', 'v1/batch', { json: { ops: [sent.get(identity)] } })).results;
     if (error) throw writeError({ ...error, status, outcome });
+    if (superseded) throw notSaved(`The key has a higher ${settings.order_by}, or was deleted.`);
   };
 }
 

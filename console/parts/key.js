@@ -49,6 +49,7 @@ const Backed = ({ id, backing }) =>
 /** Says what a change does to a write that the user has not seen. */
 function concurrencyRule(settings) {
   if (isAtomic(settings)) return 'If another client has changed the value since you read it, this fails and changes nothing.';
+  if (settings.order_by) return `No value with a lower ${settings.order_by} replaces a higher one, and a deleted key cannot be written again.`;
   if (settings.mode === 'lww' || settings.role === 'cache') return 'It also removes any value that another client has written since you read the key.';
   return 'Whatever another client has written since you read the key stays.';
 }

@@ -16,13 +16,14 @@ const OVERLAPS = {
 };
 
 /** Describes a bucket's replicas, levels and limits in one line. */
-export function summary({ r, w, ttl, group_by, placement, max_rate, max_bytes, protected: isProtected }) {
+export function summary({ r, w, ttl, group_by, order_by, placement, max_rate, max_bytes, protected: isProtected }) {
   const regions = Object.entries(placement.replicas).map(([region, count]) => `${region} ${count}`);
   const replicas = `N ${placement.total}${regions.length > 1 ? ` (${regions.join(', ')})` : ''}`;
   const leaving = placement.leaving && `still written to ${placement.leaving.join(', ')}`;
   const groups = group_by && `grouped by ${group_by}`;
+  const order = order_by && `ordered by ${order_by}`;
   const guardRails = [max_rate && `max ${number(max_rate)} requests/s`, max_bytes && `max ${bytes(max_bytes)}`, isProtected && 'protected'];
-  return [replicas, `R ${r}`, `W ${w}`, ttl && `TTL ${ttl}`, groups, OVERLAPS[placement.overlap], leaving, ...guardRails]
+  return [replicas, `R ${r}`, `W ${w}`, ttl && `TTL ${ttl}`, groups, order, OVERLAPS[placement.overlap], leaving, ...guardRails]
     .filter(Boolean)
     .join(' · ');
 }

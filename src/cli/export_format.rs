@@ -97,6 +97,8 @@ pub(crate) struct ExportedSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
     group_by: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) order_by: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     max_value: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     max_object: Option<u64>,
@@ -121,6 +123,7 @@ impl ExportedSettings {
         Self {
             mode: (bucket.kind() != Some(BucketKind::Siblings)).then(|| bucket.mode.clone()),
             group_by: details.group_by.clone(),
+            order_by: details.order_by.clone(),
             max_value: is_large.then_some(bucket.max_value),
             max_object: is_large.then_some(bucket.max_object),
             max_siblings: Some(bucket.max_siblings).filter(|max| *max > usual.max_siblings),

@@ -473,6 +473,7 @@ pub(super) fn write_answer(answer: &SuccessResponse, options: &WriteOptions) -> 
         siblings,
         expires_at: header(answer, wire::EXPIRES_AT).and_then(crate::kv::wire::date::parse_rfc3339),
         replayed: answer.headers.contains_key(wire::REPLAYED),
+        superseded: answer.headers.contains_key(wire::SUPERSEDED),
         counted: parse_quorum_counts(answer),
         explain,
     })

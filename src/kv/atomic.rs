@@ -325,6 +325,7 @@ impl WriteRequest {
             siblings: returns_body.then(|| shown.into_iter().collect()),
             expires_at: applied.expires_at,
             replayed: applied.replayed,
+            superseded: false,
             counted,
             explain,
         })

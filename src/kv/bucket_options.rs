@@ -117,6 +117,12 @@ impl BucketOptions {
         self.with("group_by", delimiter.to_string())
     }
 
+    /// Lets the value with the highest number or string at a JSON Pointer win, in a [`last_write_wins`](Self::last_write_wins)
+    /// bucket. A delete is then final.
+    pub fn order_by(self, pointer: &str) -> Self {
+        self.with("order_by", pointer)
+    }
+
     /// Keeps a change feed.
     pub fn changes(self, enabled: bool) -> Self {
         self.with("changes", enabled)

@@ -97,6 +97,7 @@ impl WriteRequest {
             siblings: returns_body.then(|| shown.map(view).into_iter().collect()),
             expires_at: state.and_then(|state| state.lifetime?.expires_at),
             replayed: false,
+            superseded: false,
             counted,
             explain: None,
         }

@@ -269,7 +269,7 @@ impl MockKv {
             _ => Err(super::atomic::not_atomic_error(&request.id)),
         };
 
-        if result.as_ref().is_ok_and(|answer| !answer.replayed) {
+        if result.as_ref().is_ok_and(|answer| !answer.replayed && !answer.superseded) {
             state.log.record(stored_id);
         }
         result.and_then(|answer| failure.map_or(Ok(answer), |(error, _)| Err(error)))
@@ -326,6 +326,14 @@ impl MockKv {
         let reading = state.clock.next(wall);
         let mut payload = payload_of(value, wall);
         payload.expires_at = at.or(ttl.map(|time| wall + time));
+        if let Some(order_by) = state.buckets.order_by(&id.bucket).filter(|_| expiry != ExpiryChange::Touch) {
+            order_by.rank(&mut payload, None).map_err(|error| Error::bad_parameter(error.to_string()))?;
+        }
+        if let Some(winner) = local.outranking(&payload) {
+            let answer = self.answer(id, &local, winner.dot, false, counted, options, wall);
+            let context = answer.context.clone().filter(|_| options.return_body);
+            return Ok(WriteAnswer { superseded: true, context, expires_at: None, ..answer });
+        }
         let mut change = Write { payload, supersedes, request };
 
         match (expiry, local.is_live(wall)) {
@@ -375,6 +383,7 @@ impl MockKv {
                 .find(|sibling| sibling.dot == dot)
                 .and_then(|s| s.payloads[0].expires_at),
             replayed,
+            superseded: false,
             counted,
             explain: options.explain.then(Default::default),
         }

@@ -309,6 +309,8 @@ pub struct WriteAnswer {
     pub expires_at: Option<Wall>,
     /// Whether this was a retry of a write already applied under the same idempotency key.
     pub replayed: bool,
+    /// Whether a put has changed nothing, because its key has a higher value or a delete in a bucket with `order_by`.
+    pub superseded: bool,
     /// Replica counts for the write quorum.
     pub counted: Counted,
     /// Per-replica trace, if requested.

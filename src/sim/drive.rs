@@ -420,7 +420,8 @@ async fn create_lww_bucket(cluster: &Cluster, bucket: &Bucket) {
     let Some(node) = cluster.node(0) else { return };
     let next = node.layouts().newest().and_then(|newest| {
         let BucketSettings { n, role, .. } = newest.spec().default_bucket.clone();
-        let wanted = BucketSettings { n, n_in_region: Vec::new(), mode: Mode::Lww, role, ..*newest.settings(bucket) };
+        let wanted =
+            BucketSettings { n, n_in_region: Vec::new(), mode: Mode::Lww, role, ..newest.settings(bucket).clone() };
         buckets::set(&newest, bucket, &wanted).ok()?
     });
     let Some(next) = next else { return };

@@ -572,7 +572,7 @@ impl Churn {
         let n = 2 + u8::try_from(self.entropy.below(4)).unwrap_or(0);
         let decided = self.propose(None, |snapshot| {
             let now = snapshot.newest().settings(&bucket);
-            let wanted = BucketSettings { n, n_in_region: Vec::new(), ..*now };
+            let wanted = BucketSettings { n, n_in_region: Vec::new(), ..now.clone() };
             buckets::set(snapshot.newest(), &bucket, &wanted).ok().flatten()
         });
         let decided = decided.await;

@@ -31,6 +31,7 @@ mod format_4_data;
 mod format_5_data;
 mod format_6_data;
 mod join_upgrade;
+mod ordered_upgrade;
 mod refused_release;
 mod rolling_upgrade;
 mod stored_data;

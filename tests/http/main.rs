@@ -33,6 +33,8 @@ mod lists;
 mod mergeable;
 mod objects;
 mod openapi;
+#[cfg(feature = "client")]
+mod ordered;
 mod overload;
 #[cfg(feature = "client")]
 mod range_delete;

@@ -29,6 +29,7 @@ mod late_copies;
 mod linearizable;
 #[cfg(feature = "unstable")]
 mod one_cluster;
+mod ordered;
 mod paxos;
 mod records;
 mod recovery;

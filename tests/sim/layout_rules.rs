@@ -228,7 +228,7 @@ fn leaves(world: &World, chain: &Chain, machines: &[usize]) -> Layout {
 }
 
 fn with_n(world: &World, layout: &Layout, n: u8) -> Layout {
-    let wanted = BucketSettings { n, n_in_region: Vec::new(), ..*layout.settings(&world.runner.bucket) };
+    let wanted = BucketSettings { n, n_in_region: Vec::new(), ..layout.settings(&world.runner.bucket).clone() };
     buckets::set(layout, &world.runner.bucket, &wanted).unwrap().unwrap()
 }
 

@@ -59,6 +59,7 @@ mod one_cluster;
 mod operators;
 #[path = "../options/mod.rs"]
 mod options;
+mod ordered;
 mod pages;
 mod product;
 mod queues;

@@ -46,6 +46,7 @@ export interface WireResult {
   context?: string | null;
   floor?: string | null;
   replayed?: boolean;
+  superseded?: boolean;
   error?: Problem | null;
   explain?: unknown;
 }
@@ -121,8 +122,9 @@ export function decodeRead<T>(keyB64: string, result: WireResult, codec: Codec<T
   return new ReadResult(decodeEntry(keyB64, result, codec), required('context', result.context));
 }
 
-export function decodeWrite({ etag, context, replayed, explain }: WireResult): WriteResult {
-  return new WriteResult(etag ?? undefined, context ?? undefined, replayed ?? false, decodeExplain(explain));
+export function decodeWrite({ etag, context, replayed, superseded, explain }: WireResult): WriteResult {
+  const report = decodeExplain(explain);
+  return new WriteResult(etag ?? undefined, context ?? undefined, replayed ?? false, report, superseded);
 }
 
 /** Returns the report that a node sends in a header if the body has no field for it. */
@@ -149,7 +151,8 @@ export function toResult({ headers, body }: Reply): SingleResult {
 
   const etag = headers.get('etag')?.replaceAll('"', '');
   const replayed = headers.get('quorate-replayed') !== null;
-  return { floor, etag, context: headers.get('quorate-context'), replayed, explain };
+  const superseded = headers.get('quorate-superseded') !== null;
+  return { floor, etag, context: headers.get('quorate-context'), replayed, superseded, explain };
 }
 
 export function decodeProblem(problem: Problem, retryAfterMs?: number, explain?: unknown): Failure {

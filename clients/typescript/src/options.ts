@@ -167,6 +167,8 @@ export interface BucketSettings {
   onlyListedRegions?: boolean;
   mode?: 'siblings' | 'lww' | 'linearizable' | 'counter' | 'set' | 'map';
   groupBy?: string;
+  /** With `lww`, the JSON Pointer of the field whose highest value wins. */
+  orderBy?: string;
   /** Whether to create the bucket although unreachable members may have keys that it would hide. Not stored. */
   ignoreUnreachable?: boolean;
   role?: 'store' | 'cache';
@@ -199,7 +201,7 @@ export interface BucketSettings {
 
 export type ResettableSetting = Exclude<
   keyof BucketSettings,
-  'mode' | 'role' | 'groupBy' | 'ignoreUnreachable' | 'reset'
+  'mode' | 'role' | 'groupBy' | 'orderBy' | 'ignoreUnreachable' | 'reset'
 >;
 
 export type Condition = { key: Key; etag: string } | { key: Key; exists: boolean };

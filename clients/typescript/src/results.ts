@@ -90,6 +90,8 @@ export class WriteResult {
     readonly replayed: boolean,
     /** Set with `explain: true`. */
     readonly explain?: Explain,
+    /** Whether a put changed nothing, because its key has a higher value or a delete in a bucket with `orderBy`. */
+    readonly superseded = false,
   ) {}
 }
 

@@ -82,11 +82,20 @@ pub(crate) fn show_written(
             quoted_key(id)
         ));
     }
+    if answer.superseded {
+        note(&format!("note: {id} has a higher value or is deleted, so nothing changed"));
+    }
     match output {
-        Some(Format::Json) => print_json(&json!({
-            "bucket": id.bucket.as_str(), "key": String::from_utf8_lossy(id.key.as_bytes()), "etag": answer.etag.to_string(),
-            "context": answer.context, "siblings": answer.sibling_count, "write": counted, "explain": answer.explain,
-        })),
+        Some(Format::Json) => {
+            let mut written = json!({
+                "bucket": id.bucket.as_str(), "key": String::from_utf8_lossy(id.key.as_bytes()), "etag": answer.etag.to_string(),
+                "context": answer.context, "siblings": answer.sibling_count, "write": counted, "explain": answer.explain,
+            });
+            if answer.superseded {
+                written["superseded"] = true.into();
+            }
+            print_json(&written)
+        }
         _ => {
             note(&format!(
                 "done: {} of {} replicas acknowledged, {} required",

@@ -96,6 +96,7 @@ pub(super) fn encode_write_result(wrote: &CoordinatedWrite) -> WriteDone {
         siblings: wrote.siblings,
         alone: wrote.alone,
         replayed: wrote.replayed,
+        superseded: wrote.superseded,
         counted: counted_message(wrote.counted),
         explain: explain_json(wrote.explain.as_ref()),
         context: encode_vector(&wrote.context),
@@ -114,6 +115,7 @@ pub(super) fn decode_write_result(done: &WriteDone, generation: u64, return_body
         alone: done.alone,
         expires_at: done.expires_at_ms.map(Wall),
         replayed: done.replayed,
+        superseded: done.superseded,
         counted: counts_from_wire(&done.counted),
         explain: explain_of(&done.explain),
     })

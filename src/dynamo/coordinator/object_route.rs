@@ -12,6 +12,7 @@ use crate::kv::{Error, ErrorCode, ReplicaReport};
 use crate::platform::transport::messages::{StoreHintRequest, Target};
 use crate::protocol::causality::{self, ExpiryChange, MergeRules};
 use crate::protocol::gc::Epoch;
+use crate::protocol::index::OrderBy;
 use crate::protocol::quorum::{Explain, Fallbacks, Level, Recorder, RegionOwners, ReplicaDescription, Role};
 use crate::protocol::ring::{BucketKind, Layout};
 use crate::protocol::types::{Mono, ObjectId, StoreId, TraceId};
@@ -47,6 +48,10 @@ impl ObjectRoute {
 
     pub(crate) fn kind(&self) -> BucketKind {
         self.snapshot.newest().settings(&self.id.bucket).kind()
+    }
+
+    pub(crate) fn order_by(&self) -> Option<&OrderBy> {
+        self.snapshot.newest().settings(&self.id.bucket).order_by.as_ref()
     }
 
     pub(crate) fn with_trace(self, trace: Option<TraceId>) -> Self {

@@ -91,7 +91,7 @@ pub(super) fn covers_versions(found: &CoordinatedRead, seen: &VersionVector) -> 
 pub(crate) struct QuorumWrite {
     /// The data to store. Its expiry time applies unless `ttl` is set.
     pub(crate) payload: Payload,
-    /// Time to live, counted from version assignment.
+    /// Time to live, counted from version assignment. A delete has one only in a bucket with `order_by`.
     pub(crate) ttl: Option<Duration>,
     pub(crate) expiry: ExpiryChange,
     pub(crate) supersedes: Supersedes,
@@ -159,7 +159,7 @@ impl QuorumWrite {
     }
 
     pub(super) const fn sets_expiry(&self) -> bool {
-        self.ttl.is_some() || self.payload.expires_at.is_some()
+        self.payload.value.is_some() && self.ttl.is_some() || self.payload.expires_at.is_some()
     }
 
     /// Returns whether the result depends on the expiry that the key already has.
@@ -222,6 +222,8 @@ pub(crate) struct CoordinatedWrite {
     pub(crate) expires_at: Option<Wall>,
     /// Whether an earlier request with the same Idempotency-Key had already applied the write.
     pub(crate) replayed: bool,
+    /// Whether a put has lost to a higher value or a delete, in a bucket with `order_by`.
+    pub(crate) superseded: bool,
     /// The numbers of acks required and received.
     pub(crate) counted: Counted,
     /// The per-replica trace, if requested or if the write was slow.

@@ -109,8 +109,12 @@ pub(super) fn needs_tombstone_gc(object: &Object) -> bool {
     let expires = |sibling: &Sibling| sibling.payloads.iter().all(|payload| payload.expires_at.is_some());
     let lasts = object.horizon() == Horizon::INFINITE;
     object.siblings().iter().all(|sibling| sibling.is_tombstone() || lasts && expires(sibling))
-        && !object.has_promise()
-        && !object.is_locked()
+        && !must_outlast_gc(object)
+}
+
+/// Returns whether GC must keep an object even if it has no live value.
+pub(super) fn must_outlast_gc(object: &Object) -> bool {
+    object.has_promise() || object.is_locked() || object.is_permanent_delete()
 }
 
 /// Returns whether the version vector has more than [`UNUSED`] unused entries.

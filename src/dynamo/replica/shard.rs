@@ -689,7 +689,7 @@ impl Shard {
 
         let now = || self.identity.clock().time().estimate();
         Ok(entry.object.has_unseen(|dot| incoming.context().covers(dot), now)
-            || entry.object.has_other_attempt_of(&incoming))
+            || !request.rules.last_write_wins && entry.object.has_other_attempt_of(&incoming))
     }
 
     /// Counts and logs dots that appeared with two different values.

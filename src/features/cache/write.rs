@@ -94,6 +94,7 @@ impl Cache {
             siblings: options.return_body.then_some(read.siblings),
             expires_at: record.value.is_some().then_some(wall + ttl),
             replayed,
+            superseded: false,
             counted: read.counted,
             explain: None,
         })

@@ -123,7 +123,7 @@ impl<C> BucketHandle<C> {
         match batched {
             Some(BatchResult::Wrote(Ok(_))) => Ok(()),
             Some(BatchResult::Wrote(Err(error))) if error.outcome != Outcome::NotApplied => Err(error.into()),
-            _ => self.replace(key, Some(value)).await,
+            _ => self.replace(key, Some(value)).await.map(drop),
         }
     }
 

@@ -124,6 +124,12 @@ impl BucketHandle {
 
     /// Replaces the key's value. If the bucket keeps siblings, a concurrent write can survive as one.
     pub async fn put(&self, key: &str, value: impl Into<Value>) -> Result<(), HandleError> {
+        self.replace(key, Some(value.into())).await.map(drop)
+    }
+
+    /// Like [`put`](Self::put), for a bucket with `order_by`. Returns `false` if the key has a higher value or is deleted,
+    /// so that nothing has changed.
+    pub async fn advance(&self, key: &str, value: impl Into<Value>) -> Result<bool, HandleError> {
         self.replace(key, Some(value.into())).await
     }
 }
@@ -131,6 +137,12 @@ impl BucketHandle {
 impl<T: Serialize + DeserializeOwned> BucketHandle<Json<T>> {
     /// Replaces the key's value with `value` as JSON.
     pub async fn put(&self, key: &str, value: &T) -> Result<(), HandleError> {
+        self.replace(key, Some(Json::<T>::encode(value).map_err(HandleError::Encode)?)).await.map(drop)
+    }
+
+    /// Like [`put`](Self::put), for a bucket with `order_by`. Returns `false` if the key has a higher value or is deleted,
+    /// so that nothing has changed.
+    pub async fn advance(&self, key: &str, value: &T) -> Result<bool, HandleError> {
         self.replace(key, Some(Json::<T>::encode(value).map_err(HandleError::Encode)?)).await
     }
 }
@@ -162,7 +174,7 @@ impl<C> BucketHandle<C> {
     /// It removes every value that a read through this handle is certain to see, and so fails if the read level is
     /// unavailable. A handle that sets only its [write level](Self::write_level) then removes what that level sees.
     pub async fn delete(&self, key: &str) -> Result<(), HandleError> {
-        self.replace(key, None).await
+        self.replace(key, None).await.map(drop)
     }
 
     /// Creates the bucket if needed, and changes only the given settings, such as `json!({"role": "cache", "ttl": "5m"})`.
@@ -341,26 +353,27 @@ impl<C> BucketHandle<C> {
     }
 
     /// Sends a write without a condition. A node refuses it if the handle's cache is gone, which restores the cache.
-    fn put_or_delete(&self, request: WriteRequest) -> impl Future<Output = Result<(), Error>> {
+    /// Returns `false` if the write is superseded.
+    fn put_or_delete(&self, request: WriteRequest) -> impl Future<Output = Result<bool, Error>> {
         let mut request = self.overrides.apply_to(request);
         request.requires_cache = self.cache_state.expected.is_set();
         // Requests stay out of the future, which every caller's own future contains.
         let retry = request.requires_cache.then(|| Box::new(request.clone()));
         let first = self.kv.submit(request);
         async move {
-            let result = first.await.map(drop);
+            let result = first.await.map(|answer| !answer.superseded);
             let retry = match retry {
                 Some(retry) if result.as_ref().is_err_and(restore::is_refusal) => retry,
                 _ => return result,
             };
             drop(result);
             Box::pin(restore::before_write(self)).await?;
-            self.kv.submit(*retry).await.map(drop)
+            self.kv.submit(*retry).await.map(|answer| !answer.superseded)
         }
     }
 
-    /// Writes a value, or a tombstone for `None`, over the key's current values.
-    async fn replace(&self, key: &str, value: Option<Value>) -> Result<(), HandleError> {
+    /// Writes a value, or a tombstone for `None`, over the key's current values. Returns `false` if it is superseded.
+    async fn replace(&self, key: &str, value: Option<Value>) -> Result<bool, HandleError> {
         let id = self.id(key)?;
         let defaults = self.write_defaults().await?;
         let result = match self.write(id.clone(), value.clone(), defaults).await {
@@ -377,7 +390,7 @@ impl<C> BucketHandle<C> {
         Ok(result?)
     }
 
-    async fn write(&self, id: ObjectId, value: Option<Value>, defaults: BucketDefaults) -> Result<(), Error> {
+    async fn write(&self, id: ObjectId, value: Option<Value>, defaults: BucketDefaults) -> Result<bool, Error> {
         let mut write = self.overrides.write(defaults);
         let overwrites = defaults.should_overwrite(&write);
         let defaults = BucketDefaults { needs_context: defaults.needs_context && !overwrites, ..defaults };

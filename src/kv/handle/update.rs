@@ -63,7 +63,7 @@ impl<C: Codec> BucketHandle<C> {
             let request = inherited.apply_expiry(request);
             let written = match condition {
                 Some(_) => self.kv.submit(self.overrides.apply_to(request)).await.map(drop),
-                None => self.put_or_delete(request).await,
+                None => self.put_or_delete(request).await.map(drop),
             };
 
             // In a linearizable bucket, the context is the condition.

@@ -7,6 +7,7 @@ use crate::kv::admin::{BucketDetails, BucketPolicy, BucketRules, DEFAULT_CACHE_T
 use crate::kv::ensure::Settings;
 use crate::kv::{BucketDefaults, Error};
 use crate::protocol::causality::{DriftRule, MergeRules};
+use crate::protocol::index::OrderBy;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::grouping::Delimiter;
 use crate::protocol::ring::{BucketKind, BucketSettings, Index};
@@ -51,6 +52,10 @@ impl MockBuckets {
             let detail = format!("mode is fixed when a bucket is created, and {bucket} has settings");
             return Err(Error::bad_parameter(detail));
         }
+        if wanted.order_by != current.order_by && (has_data || self.settings.contains_key(&bucket)) {
+            let detail = format!("order_by is fixed when a bucket is created, and {bucket} has keys or settings");
+            return Err(Error::bad_parameter(detail));
+        }
         let delimiter = spec.delimiter(&current, wanted.role)?;
         let keeps_delimiter = delimiter == current.delimiter();
         if !keeps_delimiter && (has_data || self.settings.contains_key(&bucket)) {
@@ -59,7 +64,8 @@ impl MockBuckets {
         }
 
         let generation = if keeps_delimiter { current.generation } else { current.next_generation(delimiter) };
-        let settings = BucketSettings { id: wanted.id, role: wanted.role, mode: wanted.mode, generation, ..current };
+        let BucketSettings { id, role, mode, order_by, .. } = wanted;
+        let settings = BucketSettings { id, role, mode, order_by, generation, ..current };
         if self.indexes_of(&bucket).next().is_some() {
             settings.kind().check_indexable()?;
         }
@@ -85,6 +91,10 @@ impl MockBuckets {
 
     pub(super) fn delimiter(&self, bucket: &Bucket) -> Option<u8> {
         self.settings.get(bucket)?.0.delimiter().map(Delimiter::byte)
+    }
+
+    pub(super) fn order_by(&self, bucket: &Bucket) -> Option<&OrderBy> {
+        self.settings.get(bucket)?.0.order_by.as_ref()
     }
 
     pub(super) fn document(&self, bucket: &Bucket) -> Settings {

@@ -451,6 +451,9 @@ pub struct ResultDocument {
     /// Whether the write had already been applied under the same idempotency key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replayed: bool,
+    /// Same as the `Quorate-Superseded` header.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub superseded: bool,
     /// Per-replica trace, if requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub explain: Option<Explain>,
@@ -499,6 +502,7 @@ impl ResultDocument {
             sibling_count: None,
             replicas: None,
             replayed: false,
+            superseded: false,
             explain: None,
             version: None,
             error: None,
@@ -532,6 +536,7 @@ impl ResultDocument {
             expires_at: answer.expires_at.map(date::rfc3339),
             replicas: Some(answer.counted),
             replayed: answer.replayed,
+            superseded: answer.superseded,
             explain: answer.explain,
             ..Self::empty()
         }
@@ -586,6 +591,7 @@ impl ResultDocument {
             siblings,
             expires_at: self.expires_at.as_deref().and_then(date::parse_rfc3339),
             replayed: self.replayed,
+            superseded: self.superseded,
             counted: self.replicas?,
             explain: self.explain,
         })

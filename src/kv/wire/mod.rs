@@ -68,6 +68,8 @@ pub(crate) const SLOPPY: &str = "quorate-sloppy";
 pub const SIBLINGS: &str = "quorate-siblings";
 /// `Quorate-Replayed`: the write had already been applied under the same idempotency key.
 pub const REPLAYED: &str = "quorate-replayed";
+/// `Quorate-Superseded`: the put has lost to a higher value or a delete, in a bucket with `order_by`.
+pub const SUPERSEDED: &str = "quorate-superseded";
 /// `Quorate-Request-Id`: names the request in logs.
 pub(crate) const REQUEST_ID: &str = "quorate-request-id";
 /// On the client port's `/`: the next port is not this node's admin port.

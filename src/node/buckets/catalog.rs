@@ -70,6 +70,10 @@ impl Catalog {
         check_elements(self.node.newest_layout()?.indexes_of(bucket), value)
     }
 
+    pub(crate) fn is_ordered(&self, bucket: &Bucket) -> bool {
+        self.node.layout_manager.newest().is_some_and(|layout| layout.settings(bucket).order_by.is_some())
+    }
+
     pub(crate) fn is_linearizable(&self, bucket: &Bucket) -> bool {
         self.kind_of(bucket) == Some(BucketKind::Linearizable)
     }
@@ -208,7 +212,7 @@ impl Catalog {
 }
 
 fn settings_etag(bucket: &Bucket, chained: &BucketSettings, own: Option<&GossipedSettings>) -> String {
-    let BucketSettings { id, generation, n, n_in_region, mode, role } = chained;
+    let BucketSettings { id, generation, n, n_in_region, mode, role, order_by: _ } = chained;
     let text = format!("{bucket} {id} {generation} {n} {n_in_region:?} {} {}", mode.as_str(), role.as_str());
     let mut hasher = blake3::Hasher::new();
     hasher.update(text.as_bytes());

@@ -25,7 +25,7 @@ use crate::protocol::quorum::Level;
 use crate::protocol::ring::buckets::{BucketError, set};
 use crate::protocol::ring::change::{SuccessorError, classify_successor};
 use crate::protocol::ring::grouping::with_delimiter;
-use crate::protocol::ring::{BucketKind, Layout};
+use crate::protocol::ring::{BucketKind, Layout, Release};
 use crate::protocol::types::{Bucket, Mono};
 
 /// Interval for polling a layout change in progress.
@@ -249,6 +249,14 @@ impl BucketChanges {
         let is_as_taken = |current: Option<&GossipedSettings>| !names_state || current == own.as_ref();
         let defaults = self.catalog.default_rules();
 
+        if spec.order_by.is_some()
+            && created
+            && let Some(member) = node.gossiper.member_before(Release::ORDERED_BUCKETS)
+        {
+            let detail =
+                format!("order_by needs release {} on every member; upgrade {member}", Release::ORDERED_BUCKETS);
+            return Err(Error::refused(ErrorCode::LayoutRefused, detail));
+        }
         let cache = check_cache_spec(node, bucket, spec, &before)?;
         Box::pin(check_backing_exists(node, bucket, &cache, deadline)).await?;
 

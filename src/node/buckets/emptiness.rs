@@ -146,8 +146,8 @@ fn has_keys_error(bucket: &Bucket, wanted: &BucketSettings, member: &str) -> Err
              cache another name and backing={bucket}"
         ),
         None => format!(
-            "{bucket} has keys (found on {member}), which group_by would hide; create another bucket, or \
-             purge this one first"
+            "{bucket} has keys (found on {member}), which {} would hide; create another bucket, or purge this one first",
+            if wanted.order_by.is_some() { "order_by" } else { "group_by" }
         ),
     };
     Error::bad_parameter(format!("{detail}; if its keys were just deleted, retry after repair"))

@@ -95,6 +95,8 @@ impl StoreRequests {
 
         let now = self.node.peers.clock().now().estimate();
         let StoredExpiry { change: expiry, ttl, at } = request.expiry_in_store(rules.ttl, now);
+        // In an ordered bucket, a delete lasts as long as a value would.
+        let ttl = if request.is_delete() && self.catalog.is_ordered(&request.id.bucket) { rules.ttl } else { ttl };
         // A touch is validated and routed like a put.
         let value = if request.is_touch() { Some(Value::default()) } else { request.value.take() };
         let WriteRequest { ref id, expires_at, ref options, .. } = request;
@@ -154,6 +156,7 @@ impl StoreRequests {
             siblings: wrote.object.as_ref().map(|object| views(object, now)),
             expires_at: wrote.expires_at,
             replayed: wrote.replayed,
+            superseded: wrote.superseded,
             counted: wrote.counted,
             explain: wrote.explain,
         }

@@ -645,6 +645,9 @@ pub struct WriteDone {
     /// Expiry time of the written value, in milliseconds.
     #[prost(uint64, optional, tag = "9")]
     pub expires_at_ms: Option<u64>,
+    /// Whether a put has lost in a bucket with `order_by`, which no cluster with release 0.8.0 has.
+    #[prost(bool, tag = "10")]
+    pub superseded: bool,
 }
 
 /// Request for a page of a partition's objects.

@@ -176,7 +176,10 @@ pub fn write(
     rules: &MergeRules,
 ) -> MintedWrite {
     let mut object = local.clone();
+    let is_ordered = write.payload.order().is_some();
     match &write.supersedes {
+        // Only the ranks decide, in `apply_rules`.
+        _ if is_ordered => {}
         Supersedes::Covered(context) => {
             object.siblings.retain(|sibling| !context.covers(sibling.dot));
             if !object.context.covers_all(context) {

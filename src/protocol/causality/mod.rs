@@ -20,6 +20,7 @@ mod drift;
 pub(crate) mod mergeable;
 mod mint;
 mod object;
+mod order;
 mod overwrite;
 mod recent;
 mod register;

@@ -245,20 +245,25 @@ impl Object {
 
     /// Returns a copy without the values that have expired on every clock within `drift` of `now`, or `None` if there
     /// are none. The context and horizon are kept. Use it only as the base of a write; other objects keep their expired
-    /// siblings, as does a linearizable key until a delete is chosen.
+    /// siblings, as do an ordered key, and a linearizable one until a delete is chosen.
     #[must_use]
     pub(crate) fn without_expired(&self, now: Wall, drift: Duration) -> Option<Self> {
         let gone = |payload: &Payload| {
             !payload.is_tombstone() && payload.expires_at.is_some_and(|at| Horizon(at.0).is_past(now, drift))
         };
         let gone = |sibling: &Sibling| sibling.payloads.iter().all(gone);
-        if !self.siblings.iter().any(gone) || self.is_register() {
+        if !self.siblings.iter().any(gone) || self.is_register() || self.is_ordered() {
             return None;
         }
 
         let mut left = self.clone();
         left.siblings.retain(|sibling| !gone(sibling));
         Some(left)
+    }
+
+    /// Returns how much longer than an ordinary tombstone GC must keep the object.
+    pub(crate) fn extra_gc_grace(&self) -> Duration {
+        self.delete_lifetime().unwrap_or_else(|| self.deductions_grace())
     }
 
     /// Returns the context entries whose actor has no current sibling. They serve only to suppress superseded versions.
@@ -300,6 +305,9 @@ impl Object {
     fn merged(&self, other: &Self, rules: &MergeRules) -> (Self, usize) {
         let mut clashes = 0;
         let mut siblings = Vec::with_capacity(self.siblings.len().max(other.siblings.len()));
+        // In an ordered object only a higher rank removes a version.
+        let is_ordered = self.is_ordered() || other.is_ordered();
+        let survives = |only: &Sibling, lacking: &Self| is_ordered || !lacking.context.covers(only.dot);
         let mut mine = self.siblings.iter().peekable();
         let mut theirs = other.siblings.iter().peekable();
         loop {
@@ -310,10 +318,8 @@ impl Object {
                 (Some(a), Some(b)) => a.dot.cmp(&b.dot),
             };
             match order {
-                Ordering::Less => siblings.extend(mine.next().filter(|only| !other.context.covers(only.dot)).cloned()),
-                Ordering::Greater => {
-                    siblings.extend(theirs.next().filter(|only| !self.context.covers(only.dot)).cloned());
-                }
+                Ordering::Less => siblings.extend(mine.next().filter(|only| survives(only, other)).cloned()),
+                Ordering::Greater => siblings.extend(theirs.next().filter(|only| survives(only, self)).cloned()),
                 Ordering::Equal => {
                     let both = mine.next().cloned();
                     let duplicate = theirs.next();
@@ -367,6 +373,7 @@ impl Object {
     /// and merge.
     pub(super) fn apply_rules(&mut self, rules: &MergeRules) {
         self.drop_outranked();
+        self.drop_lower_ranks();
         if rules.last_write_wins && self.siblings.len() > 1 {
             let last = self.siblings.iter().map(|s| (s.dot.stamp, s.dot.actor)).max();
             self.siblings.retain(|s| Some((s.dot.stamp, s.dot.actor)) == last);

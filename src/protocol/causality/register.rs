@@ -52,6 +52,7 @@ impl Payload {
         if !self.meta.contains_key(BALLOT) {
             let mut meta = self.meta.clone();
             meta.remove(super::overwrite::OVERWRITE_META);
+            meta.remove(super::order::ORDER_META);
             return meta;
         }
         let own = self.meta.iter().filter(|(name, _)| !name.starts_with(RESERVED_META));

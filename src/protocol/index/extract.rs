@@ -28,6 +28,11 @@ pub(super) fn path_of(pointer: &str) -> Path {
     pointer.split('/').skip(1).map(|name| name.replace("~1", "/").replace("~0", "~")).collect()
 }
 
+/// Returns the scalar at a path without wildcards, if the value is JSON and has one there.
+pub(super) fn find_term<'a>(value: &'a [u8], path: &[String]) -> Option<Term<'a>> {
+    Term::parse(path.iter().try_fold(json_of(value, None)?, |json, name| visit(json, Child(name))?)?)
+}
+
 /// The parts of some values that got no entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Skipped {

@@ -6,6 +6,7 @@
 mod bounds;
 mod entry;
 mod extract;
+mod order;
 mod spec;
 mod term;
 #[cfg(test)]
@@ -16,5 +17,8 @@ pub(crate) use bounds::QueryBounds;
 pub(crate) use bounds::parse_operand;
 pub(crate) use entry::{EntryCodec, MAX_ENTRY_BYTES};
 pub(crate) use extract::{MAX_ELEMENTS, Row, Skipped, may_exceed_array_limits};
+pub(crate) use order::OrderBy;
+#[cfg(feature = "cli")]
+pub(crate) use order::OrderError;
 pub(crate) use spec::{IndexError, IndexId, IndexVersion, MAX_PER_BUCKET, MAX_PER_CLUSTER, check_name};
 pub use spec::{IndexScope, IndexSpec};

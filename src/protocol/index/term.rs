@@ -16,7 +16,7 @@ const NUMBER: u8 = 3;
 pub(super) const STRING: u8 = 4;
 
 /// Bytes of a string that decide its order.
-const CUT: usize = 256;
+pub(super) const CUT: usize = 256;
 const WHOLE: u8 = 1;
 const HASHED: u8 = 2;
 const ESCAPED_ZERO: u8 = 0xFF;

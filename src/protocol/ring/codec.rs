@@ -18,7 +18,7 @@ use super::{
     BucketSettings, Grid, Index, LayoutError, LayoutHash, LayoutSpec, Member, MemberIndex, Mode, RegionOwners, Release,
     Role,
 };
-use crate::protocol::index::{IndexId, IndexScope, IndexSpec, IndexVersion, MAX_PER_CLUSTER, check_name};
+use crate::protocol::index::{IndexId, IndexScope, IndexSpec, IndexVersion, MAX_PER_CLUSTER, OrderBy, check_name};
 use crate::protocol::types::{Bucket, ClusterId, NodeId, StoreId, Wall};
 
 const PLAIN_ENCODING: u8 = 1;
@@ -32,6 +32,7 @@ const ENCODING_WITH_EXCLUSIONS: u8 = 4;
 /// The same fields, followed by a [`Trailer`]: major and minor release | count, store IDs of the non-voters. If there
 /// are indexes, they end the layout: count, then bucket | name | ID | scope | count (u8), fields. An index of
 /// version 2 adds 2 to its scope, and needs release 0.7. A release from 0.9 on is followed by the time of a restore, or 0.
+/// Buckets with `order_by` need release 0.9, and follow the indexes, whose count may then be 0: count, then bucket | pointer.
 const ENCODING_WITH_TRAILER: u8 = 5;
 /// As encoding 5, followed by a [`FleetState`]: founding time | branch | losses | mark. It never reaches a disk.
 const ENCODING_OF_FLEET: u8 = 6;
@@ -93,12 +94,13 @@ pub(super) fn encode(spec: &LayoutSpec, trailer: Option<&Trailer>) -> Bytes {
 
     if let Some(trailer) = trailer {
         put_trailer(&mut out, trailer);
+        put_indexes_and_orders(&mut out, &trailer.indexes, &spec.buckets);
     }
     out.freeze()
 }
 
 fn put_trailer(out: &mut BytesMut, trailer: &Trailer) {
-    let Trailer { lowest_release: Release(major, minor), non_voters, fleet, loss_scope, indexes, restored_at } =
+    let Trailer { lowest_release: Release(major, minor), non_voters, fleet, loss_scope, indexes: _, restored_at } =
         trailer;
     out.put_u16(*major);
     out.put_u16(*minor);
@@ -124,10 +126,22 @@ fn put_trailer(out: &mut BytesMut, trailer: &Trailer) {
             out.put_slice(&partitions.0);
         }
     }
+}
 
-    if !indexes.is_empty() {
+fn put_indexes_and_orders(out: &mut BytesMut, indexes: &[Index], buckets: &BTreeMap<Bucket, BucketSettings>) {
+    let orders: Vec<_> =
+        buckets.iter().filter_map(|(bucket, settings)| Some((bucket, settings.order_by.as_ref()?))).collect();
+    if !indexes.is_empty() || !orders.is_empty() {
         put_count(out, indexes.len());
         indexes.iter().for_each(|index| put_index(out, index));
+    }
+
+    if !orders.is_empty() {
+        put_count(out, orders.len());
+        for (bucket, order_by) in orders {
+            put_text(out, bucket.as_str());
+            put_text(out, order_by.as_str());
+        }
     }
 }
 
@@ -247,6 +261,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(LayoutSpec, Option<Trailer>), Layo
     if trailer.is_none() && format != encoding_of(&buckets) || !buckets.values().all(BucketSettings::has_known_kind) {
         return Err(LayoutError::Unreadable("bucket's mode"));
     }
+    if !from.0.is_empty() && trailer.as_ref().is_some_and(|it| it.lowest_release >= Release::ORDERED_BUCKETS) {
+        from.orders(&mut buckets)?;
+    }
     if !from.0.is_empty() {
         return Err(LayoutError::Trailing(from.0.len()));
     }
@@ -359,7 +376,9 @@ impl<'a> Reader<'a> {
     fn indexes(&mut self) -> Result<Vec<Index>, LayoutError> {
         let count = self.count(MAX_PER_CLUSTER, "indexes")?;
         let indexes = (0..count).map(|_| self.index()).collect::<Result<Vec<_>, _>>()?;
-        let is_canonical = count > 0 && indexes.is_sorted_by(|one, other| one.sort_key() < other.sort_key());
+        let precedes_orders = !self.0.is_empty();
+        let is_canonical =
+            (count > 0 || precedes_orders) && indexes.is_sorted_by(|one, other| one.sort_key() < other.sort_key());
         if is_canonical { Ok(indexes) } else { Err(LayoutError::Unreadable("indexes")) }
     }
 
@@ -381,6 +400,20 @@ impl<'a> Reader<'a> {
         let spec = IndexSpec { fields, scope };
         check_name(&name).and_then(|()| spec.check()).map_err(|error| LayoutError::Unsound(error.to_string()))?;
         Ok(Index { bucket, name, id, spec, version })
+    }
+
+    /// Adds the `order_by` of at least one bucket to its settings.
+    fn orders(&mut self, buckets: &mut BTreeMap<Bucket, BucketSettings>) -> Result<(), LayoutError> {
+        let invalid = || LayoutError::Unreadable("order_by");
+        let count = self.u32()?;
+        // One pass over the buckets finds only names that are in order.
+        let mut rest = buckets.iter_mut();
+        for _ in 0..count {
+            let name = self.text("order_by")?;
+            let (_, settings) = rest.find(|(bucket, _)| bucket.as_str() == name).ok_or_else(invalid)?;
+            settings.order_by = Some(OrderBy::parse(&self.text("order_by")?).map_err(|_| invalid())?);
+        }
+        if count > 0 { Ok(()) } else { Err(invalid()) }
     }
 
     fn fleet(&mut self) -> Result<FleetState, LayoutError> {
@@ -428,6 +461,6 @@ impl<'a> Reader<'a> {
             1 => Role::Cache,
             _ => return Err(LayoutError::Unreadable("bucket's role")),
         };
-        Ok(BucketSettings { id, generation, n, n_in_region, mode, role })
+        Ok(BucketSettings { id, generation, n, n_in_region, mode, role, order_by: None })
     }
 }

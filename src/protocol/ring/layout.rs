@@ -12,7 +12,8 @@ use bytes::Bytes;
 use thiserror::Error;
 
 use super::trailer::Trailer;
-use super::{Grid, InvalidGrid, codec};
+use super::{BucketKind, Grid, InvalidGrid, Release, codec};
+use crate::protocol::index::OrderBy;
 use crate::protocol::types::{Bucket, ClusterId, NodeId, PartitionId, StoreId, Token};
 
 /// Default for `replicas_max`, the maximum length of an owner list.
@@ -111,6 +112,8 @@ pub struct BucketSettings {
     pub mode: Mode,
     /// Whether the bucket is a primary store or a cache.
     pub role: Role,
+    /// The field whose highest value wins, in a store with [`Mode::Lww`].
+    pub order_by: Option<OrderBy>,
 }
 
 impl BucketSettings {
@@ -130,6 +133,7 @@ impl Default for BucketSettings {
             n_in_region: Vec::new(),
             mode: Mode::default(),
             role: Role::default(),
+            order_by: None,
         }
     }
 }
@@ -238,6 +242,10 @@ impl Layout {
             && let Some(needed) = trailer.needed_release()
         {
             trailer.lowest_release = trailer.lowest_release.max(needed);
+        }
+        if spec.buckets.values().any(|settings| settings.order_by.is_some()) {
+            let trailer = trailer.get_or_insert_with(Trailer::new);
+            trailer.lowest_release = trailer.lowest_release.max(Release::ORDERED_BUCKETS);
         }
 
         let grid = Grid::new(spec.q)?;
@@ -558,6 +566,9 @@ fn check_owners(spec: &LayoutSpec, table: &RegionOwners) -> Result<(), LayoutErr
 }
 
 fn check_settings(settings: &BucketSettings) -> Result<(), LayoutError> {
+    let may_have_order = settings.is_configured() && settings.kind() == BucketKind::LastWriteWins;
+    rule(settings.order_by.is_none() || may_have_order, || format!("bucket id {} cannot have order_by", settings.id))?;
+
     let regions = &settings.n_in_region;
     let sound = (settings.n >= 1 || settings.id != 0 && !regions.is_empty())
         && regions.len() <= usize::from(u8::MAX)

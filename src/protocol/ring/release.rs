@@ -21,6 +21,8 @@ impl Release {
     pub(crate) const WRITE_IDS: Self = Self(0, 9);
     /// The first release that reads a layout with the time of a restore from another cluster.
     pub(crate) const RESTORE_TIMES: Self = Self(0, 9);
+    /// The first release that reads a layout with a bucket that has `order_by`, and merges its objects.
+    pub(crate) const ORDERED_BUCKETS: Self = Self(0, 9);
 
     /// Returns the release of this build.
     pub(crate) fn current() -> Self {

@@ -524,6 +524,11 @@ pub(super) const OBJECT_RESPONSE_HEADERS: &[FieldSpec] = &[
         ValueFormat::OneOf(&["true"]),
         "the write was already applied under this Idempotency-Key",
     ),
+    field(
+        "Quorate-Superseded",
+        ValueFormat::OneOf(&["true"]),
+        "the put changed nothing, because the key has a higher value or a delete (`order_by`)",
+    ),
     field("Quorate-Explain", TOKEN, "per-replica trace as base64url JSON, with `explain=1`"),
     TIMING,
     AGE,

@@ -18,6 +18,7 @@ pub(super) const FLOOR: HeaderName = HeaderName::from_static(wire::FLOOR);
 pub(super) const LAYOUT: HeaderName = HeaderName::from_static(wire::LAYOUT);
 pub(super) const SLOPPY: HeaderName = HeaderName::from_static(wire::SLOPPY);
 pub(super) const REPLAYED: HeaderName = HeaderName::from_static(wire::REPLAYED);
+pub(super) const SUPERSEDED: HeaderName = HeaderName::from_static(wire::SUPERSEDED);
 pub(super) const REPLICAS: HeaderName = HeaderName::from_static(wire::REPLICAS);
 pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static(wire::REQUEST_ID);
 pub(super) const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");

@@ -557,6 +557,7 @@ impl Database<'_> {
         let before = if reports { Some(self.read_plain(&id, read_timeout).await) } else { None };
         let before = before.transpose().map_err(Failure::of_read)?;
 
+        let is_set = call.command.name == "set";
         // Run on a placeholder, so that any delete is sent: a weak read may have missed the value.
         let ran = Program::single(call.args, self.protocol, 0).run(
             Some(&Entry::default()),
@@ -573,7 +574,11 @@ impl Database<'_> {
         };
         let options =
             WriteOptions { context: before.as_ref().map(|read| read.context.clone()), ..self.write_options() };
-        self.submit_once(request.with_options(options)).await.map_err(Failure::of_write)?;
+        let written = self.submit_once(request.with_options(options)).await.map_err(Failure::of_write)?;
+        // Only SET has a reply for a value that was not stored.
+        if written.superseded && is_set {
+            return Ok(Reply::Null);
+        }
         Ok(before.map_or(Reply::Encoded(output), |read| Reply::flag(newest_entry(&read).is_some())))
     }
 }

@@ -118,6 +118,7 @@ impl MemoryKv {
             siblings: None,
             expires_at: None,
             replayed: false,
+            superseded: false,
             counted: Counted::default(),
             explain: None,
         };

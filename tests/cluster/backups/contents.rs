@@ -128,3 +128,39 @@ async fn export_import_backup_and_restore_keep_a_grouped_bucket() {
         assert_eq!(cluster.run(&format!("keys {bucket}/room1/ --reverse --limit 2")), "room1/28\nroom1/25\n");
     }
 }
+
+#[tokio::test]
+async fn import_and_restore_only_move_an_ordered_bucket_forward() {
+    let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
+    let (cluster, store) = (Cluster::new(3, root.path()).start().await, Store::directory(&root.path().join("backups")));
+    cluster.run("bucket set old mode=lww order_by=/0");
+    for key in ["deleted", "equal", "higher", "lower", "missing"] {
+        cluster.send("PUT", &format!("old/{key}?w=all"), r#"[2,"old"]"#).await;
+    }
+    let file = root.path().join("old.ndjson");
+    std::fs::write(&file, cluster.run("export old")).unwrap();
+    succeed(cluster.backup(&store, "create --name monday"));
+
+    cluster.run(&format!("import imported {}", file.display()));
+    succeed(cluster.backup(&store, "restore --name monday --bucket old --into restored"));
+    for bucket in ["imported", "restored"] {
+        assert_eq!(cluster.export(bucket), cluster.export("old"), "{bucket}");
+        assert!(cluster.run(&format!("bucket show {bucket}")).contains("order_by"), "{bucket}");
+    }
+
+    cluster.run("bucket set live mode=lww order_by=/0");
+    for (key, step) in [("deleted", 1), ("equal", 2), ("higher", 3), ("lower", 1)] {
+        cluster.send("PUT", &format!("live/{key}?w=all"), format!(r#"[{step},"live"]"#)).await;
+    }
+    cluster.run("delete live deleted");
+    let values = || ["equal", "higher", "lower", "missing"].map(|key| cluster.run(&format!("get live {key}"))).concat();
+
+    let totals: Value = serde_json::from_str(&cluster.run(&format!("import live {} -o json", file.display()))).unwrap();
+    assert_eq!([&totals["imported"], &totals["superseded"]], [2, 3], "{totals}");
+    assert_eq!(values(), r#"[2,"live"][3,"live"][2,"old"][2,"old"]"#);
+
+    let report: Value = json_of(cluster.backup(&store, "restore --name monday --bucket old --into live --overwrite"));
+    assert_eq!(report["buckets"][0]["superseded"], 2, "{report}");
+    assert_eq!(values(), r#"[2,"old"][3,"live"][2,"old"][2,"old"]"#);
+    assert!(!cluster.run("keys live").contains("deleted"));
+}

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate::Outcome;
 
 use super::coverage::{Coverage, Event};
-use super::history::{History, KeyHistory, Purge, Reach, Read, Source, Timing, Write};
+use super::history::{Call, History, KeyHistory, Purge, Reach, Read, Source, Timing, Write};
 use super::items::terms_of;
 use super::operator::BUCKET_TTL;
 use super::plan::{BucketPlan, Feature, Kind};
@@ -59,6 +59,9 @@ pub(super) enum Rule {
     StartedWithOldSettings,
     SurvivedBlindWrite,
     SurvivedContext,
+    SurvivedHigherStep,
+    /// A put was reported as superseded although no write could outrank it, or not although an earlier one had to.
+    WrongSuperseded,
     SurvivedPurge,
     SurvivedTtl,
     StrayRow,
@@ -86,11 +89,13 @@ pub(super) fn violations(
 ) -> Vec<Violation> {
     let first_violation = |(name, key): (&&str, &KeyHistory)| {
         let checker = Checker { bucket, key, purges: &history.purges, assumed, coverage };
-        let (read, (item, rule)) = key.reads.iter().find_map(|read| Some((read, checker.check(read)?)))?;
+        let wrong_read = key.reads.iter().find_map(|read| Some((Some(read), checker.check(read)?)));
+        let (read, (item, rule)) = wrong_read.or_else(|| Some((None, checker.check_responses()?)))?;
         let mut detail = format!("item {item} of {name} in {bucket:?}\n  {read:?}");
         detail.extend(key.writes.iter().enumerate().map(|(item, write)| format!("\n  {item}: {write:?}")));
         detail.extend(history.purges.iter().map(|purge| format!("\n  {purge:?}")));
-        Some(Violation { rule, is_in_query: matches!(read.source, Source::Query | Source::GroupQuery), detail })
+        let is_in_query = read.is_some_and(|read| matches!(read.source, Source::Query | Source::GroupQuery));
+        Some(Violation { rule, is_in_query, detail })
     };
     let stray = |row| Violation { rule: Rule::StrayRow, is_in_query: true, detail: format!("{row} of {bucket:?}") };
     history.stray_rows.iter().take(1).map(stray).chain(history.keys.iter().filter_map(first_violation)).collect()
@@ -132,6 +137,33 @@ impl Checker<'_> {
             }
         }
         None
+    }
+
+    /// Returns a put whose response was wrong about being superseded.
+    fn check_responses(&self) -> Option<(usize, Rule)> {
+        let writes = &self.key.writes;
+        let is_wrong = |(item, put): &(usize, &Write)| {
+            let mut others = writes.iter().enumerate().filter(|(other, _)| other != item).map(|(_, other)| other);
+            if put.is_superseded {
+                return !others.any(|other| other.step >= put.step && other.call.may_precede(&put.call));
+            }
+            let is_met = |other: &Write| other.call.succeeded_before(&put.call) && self.overlaps(other, put.reach);
+            others.any(|other| is_met(other) && self.must_outrank(other, put, &put.call))
+        };
+        let puts = writes.iter().enumerate().filter(|(_, put)| !put.is_delete && put.call.outcome == Outcome::Applied);
+        puts.filter(|(_, put)| put.step.is_some()).find(is_wrong).map(|(item, _)| (item, Rule::WrongSuperseded))
+    }
+
+    /// Returns whether `higher` has a higher step, which the key still had when `lower` arrived and when `call` ended.
+    fn must_outrank(&self, higher: &Write, lower: &Write, call: &Call) -> bool {
+        let arrival = if lower.call.outcome == Outcome::Applied { &lower.call } else { call };
+        // The key is forgotten with whichever write has won.
+        let may_have_expired = self.key.writes.iter().any(|write| self.may_have_expired(write, arrival));
+        let may_be_purged = |purge: &Purge| is_in_purged_generation(higher, purge) && purge.call.may_precede(call);
+        higher.step > lower.step
+            && higher.call.kind == Kind::Lww
+            && !may_have_expired
+            && !self.purges.iter().any(may_be_purged)
     }
 
     fn kind_of_loss(&self, write: &Write) -> Rule {
@@ -192,7 +224,7 @@ impl Checker<'_> {
                 || write.is_delete
                 || write.is_cached
                 || may_be_stranded && self.key.stranded.contains(&item)
-                || self.may_have_expired(write, read)
+                || self.may_have_expired(write, &read.call)
                 || self.purges.iter().any(|purge| self.may_purge(purge, write) && purge.call.may_precede(&read.call))
         };
         let mut explained: Vec<_> = writes.iter().enumerate().map(is_explained).collect();
@@ -208,11 +240,11 @@ impl Checker<'_> {
         }
     }
 
-    fn may_have_expired(&self, write: &Write, read: &Read) -> bool {
+    fn may_have_expired(&self, write: &Write, call: &Call) -> bool {
         let has_passed = |write: &Write| {
             let ttl = write.ttl.or(self.bucket.has(Feature::BucketTtl).then_some(BUCKET_TTL));
-            let is_due = |ttl| write.call.began + micros(ttl) <= read.call.ended + EXPIRY_MARGIN;
-            write.call.may_precede(&read.call) && ttl.is_some_and(|ttl| is_due(ttl) || !self.assumed.has_true_expiry)
+            let is_due = |ttl| write.call.began + micros(ttl) <= call.ended + EXPIRY_MARGIN;
+            write.call.may_precede(call) && ttl.is_some_and(|ttl| is_due(ttl) || !self.assumed.has_true_expiry)
         };
         // A counter, set or map expires as a whole.
         if self.bucket.kind.is_mergeable() { self.key.writes.iter().any(has_passed) } else { has_passed(write) }
@@ -222,6 +254,13 @@ impl Checker<'_> {
         let earlier = &self.key.writes[item].call;
         let may_follow = earlier.may_precede(&later.call);
         match (self.bucket.kind, &later.context) {
+            // A bucket whose creation was refused has siblings.
+            (_, Some(context))
+                if later.step.is_some() && later.call.kind != Kind::Lww && context.items.contains(&item) =>
+            {
+                true
+            }
+            _ if later.step != self.key.writes[item].step => later.step > self.key.writes[item].step,
             (Kind::Lww, _) => {
                 may_follow || !self.assumed.has_true_timestamps || earlier.began <= later.call.ended + TIMESTAMP_MARGIN
             }
@@ -248,13 +287,16 @@ impl Checker<'_> {
         };
         let mut seen_writes = self.key.writes.iter().filter(|later| self.must_see(later, read));
         seen_writes
-            .find_map(|later| self.must_replace(later, item))
+            .find_map(|later| self.must_replace(later, item, read))
             .or_else(|| self.purges.iter().any(is_purged).then_some(Rule::SurvivedPurge))
             .or_else(|| write.ttl.is_some_and(is_expired).then_some(Rule::SurvivedTtl))
     }
 
-    fn must_replace(&self, later: &Write, item: usize) -> Option<Rule> {
+    fn must_replace(&self, later: &Write, item: usize, read: &Read) -> Option<Rule> {
         let earlier = &self.key.writes[item];
+        if later.step.is_some() {
+            return self.must_outrank(later, earlier, &read.call).then_some(Rule::SurvivedHigherStep);
+        }
         // Until it is acknowledged, a write can get a second version that the context lacks.
         let is_covered = |context: &Read| context.items.contains(&item) && earlier.call.succeeded_before(&context.call);
         if let Some(context) = later.context.as_ref().filter(|_| !later.is_cached) {

@@ -12,7 +12,7 @@ use quorate::{Error, ErrorCode, Level, Outcome, ReadAnswer, SiblingView};
 
 use super::coverage::Event;
 use super::history::{Call, Reach, Read, Source, Write};
-use super::items::{MAX_ITEMS, adding, document, items_in};
+use super::items::{MAX_ITEMS, adding, document, document_at, items_in};
 use super::multi_key;
 use super::plan::{Feature, Kind, MS, Start};
 use super::run::BucketRun;
@@ -135,7 +135,10 @@ pub(super) async fn write(
     if item == MAX_ITEMS {
         return;
     }
-    let is_delete = item > 0 && run.entropy.chance(if run.plan.has_overlaps { 0.1 } else { 0.25 });
+    let has_steps = plan.has(Feature::Steps);
+    let is_delete = item > 0 && run.entropy.chance(if run.plan.has_overlaps || has_steps { 0.1 } else { 0.25 });
+    // Steps mostly rise.
+    let step = has_steps.then(|| if is_delete { u64::MAX } else { item as u64 / 2 + run.entropy.below(4) });
     // An update that removes nothing has no use for a context.
     let (context, token) = context.filter(|_| is_delete || !plan.kind.is_mergeable()).unzip();
     let ttl = (!is_delete && plan.has(Feature::Ttl) && run.entropy.chance(0.2)).then_some(2 * SECOND);
@@ -149,16 +152,27 @@ pub(super) async fn write(
     };
     let request = if is_delete {
         WriteRequest::delete(bucket.id(key))
+    } else if let Some(step) = step {
+        WriteRequest::put(bucket.id(key), document_at(item, step))
     } else if plan.has(Feature::Indexes) {
         WriteRequest::put(bucket.id(key), document(item))
     } else {
         adding(call.kind, bucket.id(key), item)
     };
-    history.borrow_mut().key(key).writes.push(Write { call, reach, is_delete, context, ttl, is_cached: false });
+    history.borrow_mut().key(key).writes.push(Write {
+        reach,
+        is_delete,
+        context,
+        ttl,
+        step,
+        ..Write::quorum_put(call)
+    });
 
     let result =
         bucket.send(&mut call, async |kv, _| route.client(&*kv).submit(request.with_options(options)).await).await;
     run.coverage.count(Event::WriteBegan(call.timing));
+    let is_superseded = result.as_ref().is_ok_and(|answer| answer.superseded);
+    run.coverage.add(Event::Superseded, is_superseded.into());
     match result {
         Ok(_) if route.batcher.is_some() => run.coverage.count(Event::AcknowledgedInBatch),
         Ok(_) => run.coverage.count(Event::Acknowledged(call.kind)),
@@ -170,6 +184,7 @@ pub(super) async fn write(
     let mut history = history.borrow_mut();
     let write = &mut history.key(key).writes[item];
     write.call = call;
+    write.is_superseded = is_superseded;
     write.is_cached = plan.kind == Kind::Cache && bucket.view(call.machine).is_none_or(|view| view.configured);
 }
 

@@ -27,6 +27,10 @@ pub(super) enum Event {
     Removed(Source),
     ReplacedBlindly,
     ReplacedByContext,
+    /// A read had to lack an item because of a higher step, and did.
+    Outranked,
+    /// A response said that its put had lost.
+    Superseded,
     Purged,
     Expired,
     Created,
@@ -89,6 +93,7 @@ impl Coverage {
         self.count(match rule {
             Rule::SurvivedBlindWrite => Event::ReplacedBlindly,
             Rule::SurvivedContext => Event::ReplacedByContext,
+            Rule::SurvivedHigherStep => Event::Outranked,
             Rule::SurvivedPurge => Event::Purged,
             Rule::SurvivedTtl => Event::Expired,
             _ => unreachable!("{rule:?} requires no absence"),

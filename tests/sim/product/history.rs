@@ -66,11 +66,24 @@ pub(super) struct Write {
     pub(super) ttl: Option<Duration>,
     /// Whether the bucket was a cache when the write ended.
     pub(super) is_cached: bool,
+    /// The write's order, in a bucket with steps. A delete has the highest.
+    pub(super) step: Option<u64>,
+    /// Whether the response said that the write had lost.
+    pub(super) is_superseded: bool,
 }
 
 impl Write {
     pub(super) fn quorum_put(call: Call) -> Self {
-        Self { call, reach: Reach::Majority, is_delete: false, context: None, ttl: None, is_cached: false }
+        Self {
+            call,
+            reach: Reach::Majority,
+            is_delete: false,
+            context: None,
+            ttl: None,
+            is_cached: false,
+            step: None,
+            is_superseded: false,
+        }
     }
 }
 

@@ -33,6 +33,13 @@ pub(super) fn document(item: usize) -> String {
     json!({"item": item.to_string(), "terms": terms_of(item), "kind": KIND, "parts": parts}).to_string()
 }
 
+/// Returns the [`document`] of an item with a step.
+pub(super) fn document_at(item: usize, step: u64) -> String {
+    let mut value: Value = serde_json::from_str(&document(item)).unwrap();
+    value["step"] = step.into();
+    value.to_string()
+}
+
 pub(super) fn adding(kind: Kind, id: ObjectId, item: usize) -> WriteRequest {
     assert!(item < MAX_ITEMS);
     let digit = 1 << (2 * item);

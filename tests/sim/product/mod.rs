@@ -84,6 +84,27 @@ fn no_seed_loses_a_write_in_a_fleet() {
 }
 
 #[test]
+fn no_seed_moves_an_ordered_value_back() {
+    let (count, coverage) = sweep(|seed| Plan::with_steps(seed, true), quick_or_full(4, 300));
+    let mut missing = vec![
+        (4, Event::Outranked),
+        (4, Event::Superseded),
+        (4, Event::TombstoneCollected),
+        (50, Event::HintOnFallback),
+    ];
+    missing.retain(|(seeds, event)| count >= *seeds && coverage.total(*event) == 0);
+    assert_eq!(missing, [], "the runs never exercised these");
+}
+
+#[test]
+fn without_order_by_a_lower_step_replaces_a_higher_one() {
+    let Err(Failure::Violations(found)) = simulate(4, &Plan::with_steps(4, false), None, &Coverage::default()) else {
+        panic!("the check has found nothing");
+    };
+    assert!(found.iter().any(|violation| violation.rule == Rule::SurvivedHigherStep));
+}
+
+#[test]
 fn no_seed_undoes_a_change_outside_the_period() {
     let (_, coverage) = sweep(Plan::with_archive, quick_or_full(4, 100));
     for only_deleted in [false, true] {

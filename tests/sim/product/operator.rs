@@ -32,6 +32,9 @@ pub(super) fn fixed_settings(bucket: &BucketRun<'_>) -> Value {
     if bucket.plan.has(Feature::Groups) {
         settings["group_by"] = json!("/");
     }
+    if bucket.plan.has(Feature::OrderBy) {
+        settings["order_by"] = json!("/step");
+    }
     settings
 }
 

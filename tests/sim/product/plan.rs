@@ -75,6 +75,10 @@ pub(super) enum Feature {
     Indexes,
     Batches,
     Transactions,
+    /// Each value of an `lww` bucket has a step, of which the highest must win.
+    Steps,
+    /// The bucket has `order_by`, without which the check of the steps must fail.
+    OrderBy,
 }
 
 impl Feature {
@@ -251,6 +255,21 @@ impl Plan {
         plan.fleet = Some(FleetPlan { fault, has_pressure });
         plan.schedule.options.kinds.clear();
         plan.buckets.truncate(4);
+        plan
+    }
+
+    /// Returns a plan whose buckets all have steps. Most of those with regions use local levels.
+    pub(super) fn with_steps(seed: u64, has_order_by: bool) -> Self {
+        let mut plan = Self::of(seed);
+        plan.buckets.truncate(4);
+        for (number, bucket) in plan.buckets.iter_mut().enumerate() {
+            bucket.kind = Kind::Lww;
+            bucket.features.retain(|feature| feature.suits(Kind::Lww));
+            bucket.features.push(Feature::Steps);
+            bucket.features.extend(has_order_by.then_some(Feature::OrderBy));
+            bucket.features.extend((number > 0).then_some(Feature::LocalLevels));
+            bucket.features.extend((number == 1).then_some(Feature::Sloppy));
+        }
         plan
     }
 

@@ -4,14 +4,14 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use quorate::options::WriteOptions;
+use quorate::options::{WriteOptions, WriteRequest};
 use quorate::sim::layouts::settled;
 use quorate::{Bucket, Error, Level};
 use serde_json::json;
 
 use super::clients::{self, Consistency, KEYS, Route};
 use super::coverage::Event;
-use super::items::{TERMS, adding, items_in, lasting_items_in, terms_of};
+use super::items::{TERMS, adding, document_at, items_in, lasting_items_in, terms_of};
 use super::plan::{BucketPlan, Feature, Kind, LENGTH};
 use super::queries::{self, BUCKET_INDEX, Query};
 use super::run::{BucketRun, Run};
@@ -175,7 +175,11 @@ async fn compare_reads(bucket: &BucketRun<'_>, machine: usize) -> Result<(), Str
 }
 
 async fn write(bucket: &BucketRun<'_>, machine: usize) -> Result<(), Error> {
-    let request = adding(bucket.begin(machine).kind, bucket.id(&format!("last/{machine}")), 0);
+    let id = bucket.id(&format!("last/{machine}"));
+    let request = match bucket.plan.has(Feature::Steps) {
+        true => WriteRequest::put(id, document_at(0, 0)),
+        false => adding(bucket.begin(machine).kind, id, 0),
+    };
     let options = WriteOptions { w: Level::All, ..WriteOptions::default() };
     bucket.run.cluster.kv(machine).unwrap().submit(request.with_options(options)).await.map(drop)
 }

@@ -266,6 +266,7 @@ impl Client {
             sibling_count: answer.header(wire::SIBLINGS).and_then(|count| count.parse().ok()).unwrap_or(1),
             siblings,
             replayed,
+            superseded: false,
             counted: Counted::default(),
             explain: None,
         })

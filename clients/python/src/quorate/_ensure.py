@@ -28,7 +28,7 @@ from ._wire import Document
 _DURATIONS = ("ttl", "negative_ttl", "stale_while_revalidate", "stale_if_error", "origin_timeout")
 # For these, `None` removes the setting. For any other, it is the same as omitting it.
 _GUARD_RAILS = ("max_rate", "max_bytes", "protected")
-_NOT_RESETTABLE = ("mode", "role", "group_by", "ignore_unreachable", "reset")
+_NOT_RESETTABLE = ("mode", "role", "group_by", "order_by", "ignore_unreachable", "reset")
 
 _RESTORE_TIMEOUT = 30
 # A frozen node holds a request for half of its time, so the first request gets only this long.
@@ -45,6 +45,7 @@ class BucketSettings(TypedDict, total=False):
     only_listed_regions: bool
     mode: Literal["siblings", "lww", "linearizable", "counter", "set", "map"]
     group_by: str
+    order_by: str
     role: Literal["store", "cache"]
     r: Level
     w: Level

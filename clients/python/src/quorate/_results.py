@@ -97,6 +97,8 @@ class WriteResult:
     """The context for a further write, or `None` if this one left siblings."""
     replayed: bool
     """Whether an earlier request with the same idempotency key had applied the write."""
+    superseded: bool = field(default=False, kw_only=True)
+    """Whether a put changed nothing, because its key has a higher value or a delete in a bucket with `order_by`."""
     explain: Explain | None = field(default=None, compare=False, repr=False, kw_only=True)
     """Set with `explain=True`."""
 

@@ -217,7 +217,8 @@ def decode_read(key_b64: str, body: Document, codec: Codec[T]) -> ReadResult[T]:
 
 def decode_write(body: Document) -> WriteResult:
     explain = decode_explain(body.get("explain"))
-    return WriteResult(body.get("etag"), body.get("context"), body.get("replayed", False), explain=explain)
+    replayed, superseded = body.get("replayed", False), body.get("superseded", False)
+    return WriteResult(body.get("etag"), body.get("context"), replayed, superseded=superseded, explain=explain)
 
 
 def _explain_header(response: Response) -> Any:
@@ -238,7 +239,8 @@ def result_document(response: Response) -> Document:
         return {"explain": explain, **response.json(), "floor": floor, "age": headers.get("age"), **cache}
     etag = headers.get("etag", "").strip('"') or None
     context, replayed = headers.get("quorate-context"), "quorate-replayed" in headers
-    return {"floor": floor, "etag": etag, "context": context, "replayed": replayed, "explain": explain}
+    flags = {"replayed": replayed, "superseded": "quorate-superseded" in headers}
+    return {"floor": floor, "etag": etag, "context": context, "explain": explain, **flags}
 
 
 def decode_problem(problem: Document, retry_after: float = 0, explain: Any = None) -> Failure:

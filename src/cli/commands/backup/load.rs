@@ -41,6 +41,7 @@ pub(super) fn loader<'a>(target: &Target<'_>, retry_for: Duration, env: &'a Env,
         write: levels.write_options(TIMEOUT),
         retry_for,
         on_existing: OnExisting::Skip,
+        order_by: None,
         env,
         progress,
     }

@@ -25,6 +25,7 @@ pub(super) struct Original {
     pub(super) mode: Mode,
     pub(super) role: Role,
     pub(super) group_by: Option<String>,
+    pub(super) order_by: Option<String>,
     pub(super) is_configured: bool,
     pub(super) n: u8,
     /// The `n` of the cluster's unconfigured buckets.
@@ -47,6 +48,7 @@ impl Original {
             mode: settings.mode,
             role: settings.role,
             group_by: settings.delimiter().map(|delimiter| delimiter.to_string()),
+            order_by: settings.order_by.as_ref().map(ToString::to_string),
             is_configured: settings.is_configured(),
             // During a change of replica counts, the layout has those that reads still used.
             n: details.map_or(settings.n, |details| details.view.n),
@@ -75,6 +77,7 @@ impl Original {
             // Only a store has the change feed that an archive follows.
             role: Role::Store,
             group_by: settings.group_by.clone(),
+            order_by: settings.order_by.clone(),
             is_configured: true,
             n: settings.view.n,
             default_n: DEFAULT_N,

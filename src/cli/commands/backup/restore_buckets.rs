@@ -137,6 +137,14 @@ pub(super) async fn restore_all(
             "conflicts": totals.conflicts,
             "rejected": totals.rejected,
         });
+        if totals.superseded > 0 {
+            report["superseded"] = totals.superseded.into();
+            let text = format!(
+                "{} has order_by, so higher values and deletes stay; to get the earlier values, restore --into another bucket",
+                target.bucket
+            );
+            warn("note:", &text);
+        }
         if let Some(point) = point {
             report["expired"] = totals.expired.into();
             report["point"] = point_json(point);

@@ -167,6 +167,7 @@ impl Target<'_> {
         settings.insert("mode".to_owned(), original.mode_name().into());
         settings.insert("role".to_owned(), original.role.as_str().into());
         settings.extend(original.group_by.as_deref().map(|delimiter| ("group_by".to_owned(), delimiter.into())));
+        settings.extend(original.order_by.as_deref().map(|pointer| ("order_by".to_owned(), pointer.into())));
         settings
     }
 }

@@ -226,7 +226,14 @@ async fn own_chains(
 /// Checks that the bucket has the mode that was archived, and returns its settings.
 async fn check_target(target: &Target<'_>) -> Result<BucketView, Failure> {
     let Target { client, original, bucket } = target;
-    let view = client.bucket(bucket, TIMEOUT).await.map_err(BackupError::Cluster)?;
+    let details = client.bucket_details(bucket, TIMEOUT).await.map_err(BackupError::Cluster)?;
+    if details.order_by.is_some() {
+        let text = format!("{bucket} has order_by, so undo can neither lower a value nor revert a delete");
+        let next = "use `quorate backup restore --at` with --into another bucket";
+        return Err(Failure::new(Exit::Condition, text, next));
+    }
+
+    let view = details.view;
     if view.kind() != Some(original.kind) {
         let text =
             format!("the archive has {bucket} with mode={}, but this is mode={}", original.mode_name(), view.mode);

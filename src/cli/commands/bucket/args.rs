@@ -34,9 +34,9 @@ Examples:
 
 const SET: &str = "\
 Settings: n, regions.REGION (replica counts); mode (siblings, lww, linearizable, counter, set, map; fixed at
-creation); group_by (a character such as /; fixed at creation); r, w (default consistency levels);
-blind_writes (sibling, reject, overwrite); max_value, max_object (sizes
-such as 64KiB); max_siblings; ttl (60s, 7d, never); sloppy, changes, only_listed_regions (true, false). The value
+creation); group_by (a character such as /; fixed at creation); order_by (with mode=lww, a JSON Pointer such as /step;
+fixed at creation); r, w (default consistency levels); blind_writes (sibling, reject, overwrite); max_value, max_object
+(sizes such as 64KiB); max_siblings; ttl (60s, 7d, never); sloppy, changes, only_listed_regions (true, false). The value
 `default` resets a setting. Omitted settings are unchanged.
 
 Guard rails: max_rate (requests per second over all nodes) and max_bytes (a size such as 10GiB) are approximate limits;
@@ -46,8 +46,8 @@ Caches: role=cache creates an in-memory cache. It can load misses from an origin
 bucket. Its other settings are stale_while_revalidate, stale_if_error, negative_ttl, origin_timeout (times) and
 ttl_jitter (percent). role and backing are fixed at creation.
 
-A cache, a linearizable or mergeable bucket, or one with group_by must start empty. ignore_unreachable=true creates it
-although unreachable members may have acknowledged writes to it; see `quorate bucket stranded --help`.
+A cache, a linearizable or mergeable bucket, or one with group_by or order_by must start empty. ignore_unreachable=true
+creates it although unreachable members may have acknowledged writes to it; see `quorate bucket stranded --help`.
 
 Changing n changes the layout: replicas are added or removed in the background while the cluster serves requests. The
 command fails without effect if another client makes a different change concurrently.
@@ -60,6 +60,7 @@ Examples:
   quorate bucket set users regions.eu=3 only_listed_regions=true
   quorate bucket set chat group_by=/                  keep the keys of each room together
   quorate bucket set sessions mode=lww
+  quorate bucket set jobs mode=lww order_by=/step     the highest step wins, and a delete is final
   quorate bucket set locks mode=linearizable
   quorate bucket set carts mode=set                   change its keys with `quorate patch`
   quorate bucket set hot role=cache backing=orders ttl=60s
@@ -81,8 +82,8 @@ Examples:
   quorate bucket delete orders --yes                  skip the confirmation prompt";
 
 const STRANDED: &str = "\
-A cache, a linearizable or mergeable bucket, or one with group_by cannot read keys that were written before its
-creation. A member that was unreachable then keeps such keys, as it keeps its writes after a purge or delete that it
+A cache, a linearizable or mergeable bucket, or one with group_by or order_by cannot read keys that were written before
+its creation. A member that was unreachable then keeps such keys, as it keeps its writes after a purge or delete that it
 missed. `quorate status` reports them, and this command prints them in the format of `quorate export`. They can include
 values that a client has since replaced or deleted.
 

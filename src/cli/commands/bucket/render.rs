@@ -16,7 +16,7 @@ use crate::protocol::types::escape;
 const STORE_LINES: &str = "n regions mode r w blind_writes sloppy ttl max_value max_siblings max_object generation";
 const CACHE_LINES: &str = "role origin backing r w n regions ttl ttl_jitter negative_ttl stale_while_revalidate \
     stale_if_error origin_timeout max_value generation";
-const OPTIONAL_LINES: &str = "group_by max_rate max_bytes changes only_listed_regions protected";
+const OPTIONAL_LINES: &str = "group_by order_by max_rate max_bytes changes only_listed_regions protected";
 
 fn counts(by_region: &BTreeMap<String, u8>) -> String {
     let each: Vec<String> = by_region.iter().map(|(region, n)| format!("{}={n}", escape::field(region))).collect();

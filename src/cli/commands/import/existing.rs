@@ -2,6 +2,7 @@
 
 use super::row::{Expiry, Row, Version};
 use crate::kv::{Lifetime, SiblingView};
+use crate::protocol::index::{OrderBy, OrderError};
 use crate::protocol::types::Wall;
 
 /// The treatment of a key that has another value than its row.
@@ -58,6 +59,13 @@ impl Row {
             own if own > self.versions.len() => Found::RepeatedRow,
             _ => Found::Row,
         }
+    }
+
+    /// Returns whether the row's value is higher than any that its key has, in an ordered bucket.
+    pub(super) fn is_above(&self, order_by: &OrderBy, siblings: &[SiblingView]) -> Result<bool, OrderError> {
+        let own = self.values().next().map(|value| order_by.term_of(&value.bytes)).transpose()?;
+        let stored = siblings.iter().filter_map(|sibling| order_by.term_of(&sibling.value.as_ref()?.bytes).ok());
+        Ok(own > stored.max())
     }
 
     /// Returns whether siblings with the row's values also expire as the row does.

@@ -27,6 +27,7 @@ use crate::kv::{
     WriteOptions, WriteRequest,
 };
 use crate::platform::env::Env;
+use crate::protocol::index::OrderBy;
 use crate::protocol::types::{Bucket, Key, Mono, ObjectId};
 
 /// Number of repeats after which a row is written without an idempotency key, and so can race with another import.
@@ -39,6 +40,8 @@ pub(crate) struct Loader<'a> {
     pub(crate) write: WriteOptions,
     pub(crate) retry_for: Duration,
     pub(crate) on_existing: OnExisting,
+    /// The bucket's order, if a row is to replace a lower value without `OnExisting::Overwrite`.
+    pub(crate) order_by: Option<OrderBy>,
     pub(crate) env: &'a Env,
     pub(crate) progress: &'a Progress,
 }
@@ -216,6 +219,10 @@ impl Loader<'_> {
             {
                 continue;
             }
+            if matches!(&result, BatchResult::Wrote(Ok(answer)) if answer.superseded) {
+                self.progress.add_superseded();
+                continue;
+            }
             match row.next_step(result) {
                 Ok(Some(step)) if !self.progress.is_dry_run() => {
                     rows.push(PendingRow { step, has_begun: true, first_attempt: None, ..row });
@@ -243,6 +250,22 @@ impl Loader<'_> {
     /// Returns whether to write a row whose key has `siblings`. If not, it reports the row.
     fn admits(&self, pending: &PendingRow, siblings: &[SiblingView]) -> bool {
         let PendingRow { line, row, has_begun, .. } = pending;
+        if let Some(order_by) = &self.order_by {
+            match row.is_above(order_by, siblings) {
+                Err(error) => {
+                    self.progress.reject_key(*line, &row.key, &error);
+                    return false;
+                }
+                _ if self.on_existing != OnExisting::Reject => {}
+                Ok(true) => return true,
+                // An equal order would win by its timestamp, although the key's value may be the newer.
+                Ok(false) if row.compare(siblings) == Found::Other => {
+                    self.progress.add_superseded();
+                    return false;
+                }
+                Ok(false) => {}
+            }
+        }
         if self.on_existing == OnExisting::Overwrite {
             return true;
         }

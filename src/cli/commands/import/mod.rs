@@ -86,6 +86,7 @@ pub(super) async fn import(args: ImportArgs) -> Result<(), Failure> {
             write,
             retry_for: args.retry_for,
             on_existing: args.on_existing(),
+            order_by: None,
             env: &env,
             progress: &progress,
         }
@@ -168,8 +169,8 @@ async fn load_file<'a>(
         indexed = target.adopt_indexes(indexes).await;
         let _ = report_limits.send(target.limits());
     }
-    let loader = &loader_for(target.limits());
-    let needs_cluster = !args.dry_run || !args.overwrite && target.may_have_keys().await;
+    let loader = &Loader { order_by: target.order_by(), ..loader_for(target.limits()) };
+    let needs_cluster = !args.dry_run || loader.order_by.is_some() || !args.overwrite && target.may_have_keys().await;
     // The parts of a collection are stored in order, and other rows concurrently.
     let state = (batches, CollectionLoader::new(loader));
     let rows = stream::try_unfold(state, |(mut batches, mut collections)| async move {

@@ -34,6 +34,9 @@ pub(crate) struct Totals {
     pub(super) duplicates: u64,
     /// Keys that `--skip-existing` left, because they had a value.
     pub(crate) skipped: u64,
+    /// Rows of an ordered bucket whose key is deleted, or has another value that is not lower.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(crate) superseded: u64,
     /// Keys that a client wrote while they were stored, and that have both values as siblings.
     pub(crate) conflicts: u64,
     pub(crate) expired: u64,
@@ -47,6 +50,10 @@ pub(crate) struct Totals {
     is_restore: bool,
 }
 
+const fn is_zero(count: &u64) -> bool {
+    *count == 0
+}
+
 impl Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let verb = match (self.is_restore, self.dry_run) {
@@ -57,6 +64,7 @@ impl Display for Totals {
         write!(f, "{} {verb}", HumanCount(self.imported))?;
         let others = [
             (self.skipped, "skipped"),
+            (self.superseded, "superseded"),
             (self.conflicts, "with new siblings"),
             (self.rejected, "rejected"),
             (self.expired, "already expired"),
@@ -119,6 +127,10 @@ impl Progress {
 
     pub(crate) fn add_skipped(&self) {
         self.totals().skipped += 1;
+    }
+
+    pub(super) fn add_superseded(&self) {
+        self.totals().superseded += 1;
     }
 
     pub(super) fn add_conflict(&self, key: &Key) {

@@ -12,6 +12,7 @@ use crate::kv::admin::{BucketView, Precondition};
 use crate::kv::{ErrorCode, Kv, ListOptions};
 use crate::platform::env::Pages;
 use crate::protocol::causality::mergeable::DataType;
+use crate::protocol::index::OrderBy;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::Bucket;
@@ -23,6 +24,7 @@ pub(super) struct Target<'a> {
     timeout: Duration,
     /// `None` in a dry run without a node.
     view: Option<BucketView>,
+    order_by: Option<String>,
 }
 
 impl<'a> Target<'a> {
@@ -33,15 +35,15 @@ impl<'a> Target<'a> {
         args: &'a ImportArgs,
         timeout: Duration,
     ) -> Result<Self, Failure> {
-        let view = match client.bucket(bucket, timeout).await {
-            Ok(view) => Some(view),
+        let (view, order_by) = match client.bucket_details(bucket, timeout).await {
+            Ok(details) => (Some(details.view), details.order_by),
             Err(error) if args.dry_run && error.code == ErrorCode::Unreachable => {
                 note("note: no node is reachable; checking the file against the default limits");
-                None
+                (None, None)
             }
             Err(error) => return Err(Failure::from_read_error(error)),
         };
-        let target = Self { client, bucket, args, timeout, view };
+        let target = Self { client, bucket, args, timeout, view, order_by };
         match target.limits().mergeable.map(|bucket| bucket.data_type) {
             Some(data_type @ (DataType::Counter | DataType::Set)) if !args.file.key.is_empty() => {
                 let text = format!("--key stores each row as an object, but {bucket} has mode={}", data_type.name());
@@ -56,11 +58,15 @@ impl<'a> Target<'a> {
         self.view.as_ref().map(Limits::of).unwrap_or_default()
     }
 
+    pub(super) fn order_by(&self) -> Option<OrderBy> {
+        OrderBy::parse(self.order_by.as_deref()?).ok()
+    }
+
     /// Warns if the import could replace a value that a client writes between its read and its write. `--skip-existing`
     /// promises not to, and then fails.
     pub(super) async fn check_concurrent_writers(&self) -> Result<(), Failure> {
         let setting = match self.view.as_ref().and_then(BucketView::kind) {
-            _ if self.args.overwrite => return Ok(()),
+            _ if self.args.overwrite || self.order_by.is_some() => return Ok(()),
             Some(BucketKind::LastWriteWins) => "mode=lww",
             Some(BucketKind::Mergeable(DataType::Map)) => "mode=map",
             Some(BucketKind::Cache) => "role=cache",
@@ -145,6 +151,7 @@ impl<'a> Target<'a> {
         }
 
         let document = serde_json::json!(settings);
+        self.order_by.clone_from(&settings.order_by);
         if self.args.dry_run {
             note(&format!("note: the import would create {bucket} with {document}"));
             settings.apply_to(view);

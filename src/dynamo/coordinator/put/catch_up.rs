@@ -62,7 +62,9 @@ pub(super) enum Lookup {
 impl Lookup {
     pub(super) fn of(coordinator: &Coordinator, located: &ObjectRoute, write: &QuorumWrite) -> Self {
         if write.request.is_none() || write.lookup == AttemptLookup::Never && write.first_attempt.is_none() {
-            return Self::None;
+            // The response must show the winner, which this replica may have missed.
+            let shows_winner = write.return_body && located.order_by().is_some();
+            return if shows_winner { Self::Attempted } else { Self::None };
         }
         if coordinator.may_have_missed_requests(located) {
             return Self::AfterCut;

@@ -32,7 +32,7 @@ use crate::dynamo::peers::{Peers, Rank};
 use crate::dynamo::replica::{ExpiredValues, LocalWrite, OverwriteCheck, ReplicaError};
 use crate::kv::{Error, ErrorCode, InternalCause, Outcome};
 use crate::protocol::causality::mergeable::Command;
-use crate::protocol::causality::{self, Payload, Supersedes, VersionVector};
+use crate::protocol::causality::{self, ExpiryChange, Payload, Supersedes, VersionVector};
 use crate::protocol::ring::BucketKind;
 use crate::protocol::types::{ObjectId, Wall};
 
@@ -300,7 +300,11 @@ impl Coordinator {
 
     /// Returns the part of a write that the storage thread needs, with its TTL turned into an expiry time.
     fn to_local_write(&self, located: &ObjectRoute, write: &QuorumWrite) -> Result<LocalWrite, Error> {
-        let payload = Payload { expires_at: expiry_of(&self.inner.peers, write)?, ..write.payload.clone() };
+        let mut payload = Payload { expires_at: expiry_of(&self.inner.peers, write)?, ..write.payload.clone() };
+        // The order comes from the same layout as the generation, so no object mixes two orders.
+        if let Some(order_by) = located.order_by().filter(|_| write.expiry != ExpiryChange::Touch) {
+            order_by.rank(&mut payload, write.ttl).map_err(|error| Error::bad_parameter(error.to_string()))?;
+        }
         let change = causality::Write { payload, supersedes: write.supersedes.clone(), request: write.request };
 
         let QuorumWrite { fallback_for, replaces, first_attempt, expiry, .. } = *write;

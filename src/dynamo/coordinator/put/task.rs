@@ -110,7 +110,8 @@ impl WriteTask {
     }
 
     fn success(&self, versioned: &VersionedWrite, counted: Counted, explain: Option<Explain>) -> CoordinatedWrite {
-        let VersionedWrite { ref object, digest, dot, replayed, .. } = *versioned;
+        let VersionedWrite { ref object, digest, dot, replayed, is_outranked, .. } = *versioned;
+        let replayed = replayed && !is_outranked;
         let siblings = if object.is_mergeable() { 1 } else { object.siblings().len() };
 
         let metrics = &self.coordinator.inner.metrics.quorum;
@@ -122,16 +123,25 @@ impl WriteTask {
         }
 
         let is_touch = self.write.expiry == ExpiryChange::Touch;
+        // A replayed request's dot may have been superseded.
+        let alone = object.is_only_sibling(dot) && !is_outranked;
+        // An ack reports a version that has outranked the write, and that this replica had missed.
+        let has_lost = !alone || !self.differing.is_empty();
+        let superseded = object.is_ordered() && self.write.adds_value() && !is_touch && has_lost;
         CoordinatedWrite {
             object: self.write.return_body.then(|| object.clone()),
             context: object.context().clone(),
             generation: self.located.generation,
             digest,
             siblings: u32::try_from(siblings).unwrap_or(u32::MAX),
-            // A replayed request's dot may have been superseded.
-            alone: object.is_only_sibling(dot),
-            expires_at: if is_touch { object.expiry_after_touch() } else { expiry_of(object, dot) },
+            alone: alone && !superseded,
+            expires_at: if is_touch {
+                object.expiry_after_touch()
+            } else {
+                expiry_of(object, dot).filter(|_| !superseded)
+            },
             replayed,
+            superseded,
             counted,
             explain,
         }

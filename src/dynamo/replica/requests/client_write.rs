@@ -81,8 +81,10 @@ pub(crate) struct VersionedWrite {
     pub(crate) digest: Digest,
     /// The dot of the new sibling.
     pub(crate) dot: Dot,
-    /// Whether this was an idempotent retry, so that no new dot was assigned.
+    /// Whether no new dot was assigned, because this was an idempotent retry or `is_outranked`.
     pub(crate) replayed: bool,
+    /// Whether the write has lost to the version `dot` of an ordered object.
+    pub(crate) is_outranked: bool,
     /// The partition's GC epoch at the time of the write.
     pub(crate) epoch: Epoch,
 }
@@ -90,7 +92,7 @@ pub(crate) struct VersionedWrite {
 impl VersionedWrite {
     pub(super) fn encode(object: Object, dot: Dot, replayed: bool, epoch: Epoch) -> Self {
         let record = encode_object(&object);
-        Self { digest: digest_of_record(&record), object, record, dot, replayed, epoch }
+        Self { digest: digest_of_record(&record), object, record, dot, replayed, is_outranked: false, epoch }
     }
 }
 
@@ -186,6 +188,12 @@ impl Shard {
         };
         if let Some(dot) = self.find_earlier_attempt(local, write, first_attempt, below_attempts)? {
             return Ok(VersionedWrite::encode(local.clone(), dot, true, epoch));
+        }
+
+        // The winner is replicated in its place, because it may be on fewer replicas than the write's level promises.
+        if let Some(winner) = local.outranking(&change.payload) {
+            let unchanged = VersionedWrite::encode(local.clone(), winner.dot, true, epoch);
+            return Ok(VersionedWrite { is_outranked: true, ..unchanged });
         }
 
         let narrowed = self.check_overwrite(local, write)?;

@@ -36,6 +36,7 @@ use super::class::bucket_prefix_of;
 use super::delete::BucketFn;
 use crate::dynamo::replica::health::Health;
 use crate::dynamo::replica::identity::partition_key;
+use crate::dynamo::replica::index::must_outlast_gc;
 use crate::dynamo::replica::place::{Place, name_of, range_of};
 use crate::dynamo::replica::shard::{Loaded, Shard};
 use crate::dynamo::replica::{MergeCause, Replica, ReplicaError};
@@ -657,8 +658,7 @@ impl Shard {
             return None;
         }
 
-        let object =
-            decode_object(record.clone()).ok().filter(|object| !object.has_promise() && !object.is_locked())?;
+        let object = decode_object(record.clone()).ok().filter(|object| !must_outlast_gc(object))?;
         let written = context.greatest_stamp().map(|stamp| stamp.wall() + object.extra_gc_grace());
         let since = siblings.iter().filter_map(|sibling| sibling.expires_at).chain(written).max();
         let dots = siblings.iter().map(|sibling| sibling.dot).collect();

@@ -42,7 +42,7 @@ macro_rules! settings {
         }
 
         /// The complete desired settings of a bucket. Omitted settings revert to the cluster default, except mode, role,
-        /// changes, `group_by`, `only_listed_regions`, `max_rate`, `max_bytes` and protected, which are kept. Read-only fields are
+        /// changes, `group_by`, `order_by`, `only_listed_regions`, `max_rate`, `max_bytes` and protected, which are kept. Read-only fields are
         /// ignored, so a response can be edited and sent back.
         #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
         #[serde(deny_unknown_fields, default)]
@@ -137,6 +137,9 @@ macro_rules! settings {
             /// The character up to which keys must agree to share a partition. Absent if the bucket has none.
             #[serde(default, skip_serializing_if = "Option::is_none")]
             pub group_by: Option<String>,
+            /// The JSON Pointer of the field whose highest value wins. Absent if the bucket has none.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            pub order_by: Option<String>,
             /// The replicas that the settings amount to.
             #[serde(default, skip_serializing_if = "Option::is_none")]
             pub placement: Option<Placement>,

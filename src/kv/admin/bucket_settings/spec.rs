@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::table::{jitter, load_time};
 use super::{BucketPolicy, BucketRules, BucketSpec, Class, LARGEST_OBJECT, Setting, cache_ttl_required};
 use crate::kv::{Error, Lifetime};
+use crate::protocol::index::OrderBy;
 use crate::protocol::quorum::Level;
 use crate::protocol::ring::grouping::Delimiter;
 use crate::protocol::ring::{BucketKind, BucketSettings, Mode, Role};
@@ -77,7 +78,16 @@ impl BucketSpec {
 
         let kind = one_of("mode", self.mode.as_deref().unwrap_or(now.mode_name()), &BucketKind::MODES)?;
         let mode = if kind == BucketKind::LastWriteWins { Mode::Lww } else { Mode::Siblings };
-        let mut wanted = BucketSettings { n, n_in_region, mode, role, ..*now };
+        let order_by = self.order_by.as_deref().map(OrderBy::parse).transpose();
+        let order_by = order_by.map_err(|error| Error::bad_parameter(error.to_string()))?;
+        if order_by.is_some() && (mode, role) != (Mode::Lww, Role::Store) {
+            return Err(Error::bad_parameter(
+                "order_by needs a store bucket with mode=lww; for a cache, set it on the backing bucket",
+            ));
+        }
+
+        let order_by = order_by.or_else(|| now.order_by.clone());
+        let mut wanted = BucketSettings { n, n_in_region, mode, role, order_by, ..*now };
         wanted.set_kind_code(kind);
         wanted.set_changes(self.changes.unwrap_or(now.feed().is_some()));
         Ok(wanted)

@@ -58,6 +58,9 @@ settings! {
     /// Store only: one character, such as `/`. Keys that agree up to its first occurrence share a partition. Fixed at
     /// creation.
     group_by: Option<String> as Text, Fixed;
+    /// Store with `mode=lww` only: a JSON Pointer, such as `/step`. The value with the highest number or string there wins,
+    /// and a delete is final. Fixed at creation.
+    order_by: Option<String> as Text, Fixed;
 
     /// Default read consistency level, as a name or a number.
     r: Option<LevelValue> as Text, Inherited, rule {

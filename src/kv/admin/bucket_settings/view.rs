@@ -29,6 +29,7 @@ impl BucketDetails {
             changes: settings.feed().is_some(),
             only_listed_regions: settings.has_only_listed_regions() && !settings.n_in_region.is_empty(),
             group_by: settings.delimiter().map(|delimiter| delimiter.to_string()),
+            order_by: settings.order_by.as_ref().map(ToString::to_string),
             ..shown
         }
     }

@@ -168,7 +168,7 @@ impl Object {
 
     /// Returns how much longer than a tombstone the object must be kept. The head of a deleted key has the deductions
     /// for shares that a late hint can bring back.
-    pub(crate) fn extra_gc_grace(&self) -> Duration {
+    pub(in crate::protocol::causality) fn deductions_grace(&self) -> Duration {
         let heads = self.siblings.iter().filter(|sibling| sibling.is_head() && sibling.was_never_live());
         let mut heads = heads.flat_map(|sibling| &sibling.payloads).filter_map(|payload| Head::decode(payload).ok());
         if heads.any(|head| head.ledger.has_deductions()) { RETENTION } else { Duration::ZERO }

@@ -3,6 +3,7 @@
 mod attempts;
 mod kv679;
 mod laws;
+mod order;
 mod records;
 mod tokens;
 

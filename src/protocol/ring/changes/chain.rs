@@ -238,6 +238,9 @@ impl Chain {
             if is_same_bucket && (before.mode, before.role) != (after.mode, after.role) {
                 return refused(format!("bucket {name}: mode and role are fixed at creation"));
             }
+            if is_same_bucket && before.order_by != after.order_by {
+                return refused(format!("bucket {name}: order_by is fixed at creation"));
+            }
             if after.generation < before.generation {
                 return refused(format!("bucket {name}: the generation cannot decrease"));
             }

@@ -133,6 +133,11 @@ pub enum BucketError {
         /// The current role.
         is: &'static str,
     },
+    /// The request would change the bucket's `order_by`.
+    #[error(
+        "order_by is fixed when a bucket is created, and {0} exists; create another bucket, or delete this one first"
+    )]
+    Order(Bucket),
     /// The bucket to delete is not configured.
     #[error("bucket {0} is not configured, so it cannot be deleted; to remove its data permanently, purge it")]
     NotConfigured(Bucket),
@@ -162,12 +167,16 @@ pub fn set(newest: &Layout, bucket: &Bucket, wanted: &BucketSettings) -> Result<
         if before.role != wanted.role {
             return Err(BucketError::Role { bucket, is: before.role.as_str() });
         }
+        if before.order_by != wanted.order_by {
+            return Err(BucketError::Order(bucket));
+        }
     }
 
     let id = if before.is_configured() { before.id } else { new_id(newest, before, kind) };
-    let starts_generation = !before.is_configured() && kind.starts_generation();
+    let starts_generation = !before.is_configured() && wanted.starts_generation();
     let generation = if starts_generation { before.next_generation(before.delimiter()) } else { before.generation };
-    let mut after = BucketSettings { id, generation, mode: wanted.mode, role: wanted.role, ..before.clone() };
+    let order_by = wanted.order_by.clone();
+    let mut after = BucketSettings { id, generation, mode: wanted.mode, role: wanted.role, order_by, ..before.clone() };
     after.set_replica_counts(wanted.n, n_in_region);
     after.set_changes(wanted.feed().is_some());
     if *before == after { Ok(None) } else { successor_with_bucket(newest, bucket, after).map(Some) }

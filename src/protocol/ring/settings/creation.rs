@@ -1,23 +1,22 @@
 //! Rules for creating a bucket that cannot read the keys which were stored under its name before.
 //!
-//! That is a cache, a linearizable or mergeable bucket, or one with `group_by`. Its kind and its delimiter each start a
-//! generation.
+//! That is a cache, a linearizable or mergeable bucket, or one with `order_by` or `group_by`. Its kind or order starts a
+//! generation, and so does its delimiter.
 
 use std::collections::BTreeSet;
 
 use super::bucket_id::Generation;
-use crate::protocol::ring::{BucketKind, BucketSettings, Chain};
+use crate::protocol::ring::{BucketSettings, Chain};
 use crate::protocol::types::{Bucket, StoreId};
 
-impl BucketKind {
-    pub(super) const fn starts_generation(self) -> bool {
-        self.is_cache() || self.special_mode().is_some()
-    }
-}
-
 impl BucketSettings {
+    /// Returns whether the bucket cannot use the objects of an unconfigured one.
+    pub(super) const fn starts_generation(&self) -> bool {
+        self.kind().is_cache() || self.kind().special_mode().is_some() || self.order_by.is_some()
+    }
+
     fn generations_at_creation(&self) -> u64 {
-        u64::from(self.kind().starts_generation()) + u64::from(self.delimiter().is_some())
+        u64::from(self.starts_generation()) + u64::from(self.delimiter().is_some())
     }
 
     /// Returns whether the bucket was created since it had the settings `before`, and cannot read the keys of that time.

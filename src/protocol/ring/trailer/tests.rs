@@ -1,9 +1,10 @@
 use super::*;
+use crate::protocol::index::OrderBy;
 use crate::protocol::ring::changes::chain::tests::{founded, members, store};
 use crate::protocol::ring::changes::change::{SuccessorKind, abort, classify_successor, follow_up};
 use crate::protocol::ring::changes::restored::restored;
 use crate::protocol::ring::planning::planner;
-use crate::protocol::ring::settings::buckets::set;
+use crate::protocol::ring::settings::buckets::{delete, purge, set};
 use crate::protocol::ring::{BucketSettings, Chain, Mode, Trackers};
 use crate::protocol::types::Bucket;
 
@@ -83,4 +84,23 @@ fn upgrade_waits_for_a_running_change() {
     let next = upgraded(&chain).unwrap();
     assert_eq!(next.encode()[0], 5);
     assert_eq!(classify_successor(&chain, true, &next), Ok(SuccessorKind::Same));
+}
+
+#[test]
+fn ordered_bucket_ends_the_trailer_and_needs_its_release() {
+    let bucket = Bucket::new("a").unwrap();
+    let lww = BucketSettings { mode: Mode::Lww, ..BucketSettings::default() };
+    let wanted = BucketSettings { order_by: Some(OrderBy::parse("/s").unwrap()), ..lww.clone() };
+    let ordered = set(founded(&[1, 2, 3]).newest(), &bucket, &wanted).unwrap().unwrap();
+    assert!(ordered.settings(&bucket).hides(&BucketSettings::default()));
+    assert!(set(&ordered, &bucket, &lww).unwrap_err().to_string().starts_with("order_by is fixed"));
+
+    // Release 0.8.0 refuses the trailer at its first field.
+    let encoded = ordered.encode();
+    let trailer = [&[0, 0, 0, 9][..], &[0; 8 + 4 + 4], &[0, 0, 0, 1], b"\x01a\x02/s"].concat();
+    assert!(encoded.ends_with(&trailer), "{encoded:?}");
+    assert_eq!(Layout::decode(&encoded).unwrap().settings(&bucket), ordered.settings(&bucket));
+
+    assert_eq!(purge(&ordered, &bucket).unwrap().settings(&bucket).order_by, wanted.order_by);
+    assert_eq!(delete(&ordered, &bucket).unwrap().settings(&bucket).order_by, None);
 }

@@ -192,14 +192,18 @@ fn write_response(
     request: HeaderMap,
     explain: Option<Explanation>,
 ) -> Result<ObjectResponse, Problem> {
-    let WriteAnswer { context, floor, etag, sibling_count, siblings, expires_at, replayed, counted, explain: _ } =
-        answer;
+    let WriteAnswer {
+        context, floor, etag, sibling_count, siblings, expires_at, replayed, superseded, counted, ..
+    } = answer;
     let mut headers = common_headers(request, &floor, Some(etag), has_version, counted);
     if let Some(context) = &context {
         headers.text(headers::CONTEXT, &context.0);
     }
     if context.is_none() || sibling_count > 1 {
         headers.numbers(headers::SIBLINGS, [u64::from(sibling_count)]);
+    }
+    if superseded {
+        headers.fixed(headers::SUPERSEDED, HeaderValue::from_static("true"));
     }
     if replayed {
         headers.fixed(headers::REPLAYED, HeaderValue::from_static("true"));

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use super::model::{BINARY_KEY, Model, key_of, live_rows, values_by_key};
 use super::{Follower, mark_start, mark_time, wait_for_points};
-use crate::backups::{Cluster, Store, succeed};
+use crate::backups::{Cluster, Store, fail, succeed};
 use crate::support::process::{stderr, stdout};
 use crate::support::{cpu, data, is_full_run};
 
@@ -261,4 +261,22 @@ async fn undo_of_a_range_delete_loses_no_live_write() {
     for mode in ["siblings", "linearizable"] {
         undo_range_delete(&cluster, &store, mode, if is_full_run() { 10_000 } else { 1000 }).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ordered_bucket_refuses_undo_and_is_restored_into_another() {
+    let (_cpu, root) = (cpu::shared().await, tempfile::tempdir().unwrap());
+    let (cluster, store) = (Cluster::new(1, root.path()).start().await, Store::directory(root.path()));
+    cluster.run("bucket set steps mode=lww order_by=/0 changes=true");
+    cluster.run("put steps k [1]");
+    let mut followers = [Follower::start(&cluster, &store, "steps")];
+    let from = mark_start(&store, &mut followers).await;
+    cluster.run("delete steps k");
+    let to = mark_time().await;
+    wait_for_points(&store, &mut followers).await;
+
+    fail(cluster.backup(&store, &format!("undo --bucket steps --from {from} --to {to}")), 7, "has order_by");
+    succeed(cluster.backup(&store, &format!("restore --bucket steps --at {from} --into earlier")));
+    assert_eq!(cluster.run("get earlier k"), "[1]");
+    assert!(cluster.run("bucket show earlier").contains("order_by"));
 }
