@@ -1,4 +1,4 @@
-"""Three server processes on loopback, which tests can kill and pause."""
+"""Server processes on loopback, which tests can kill and pause."""
 
 import os
 import signal
@@ -46,10 +46,10 @@ def quorate(*arguments, cwd=None):
 
 
 class Cluster:
-    def __init__(self, directory: Path, size=3, settings=(), scheme="http", flags=()):
-        self.directory, self._settings, self._flags = directory, settings, flags
+    def __init__(self, directory: Path, size=3, settings=(), scheme="http", flags=(), regions=()):
+        self.directory, self._settings, self._flags, self._regions = directory, settings, flags, regions
         base, self._reservation = reserve_ports()
-        self.ports = [base + 10 * node for node in range(size)]
+        self.ports = [base + 8 * node for node in range(size)]
         self.endpoints = [f"{scheme}://127.0.0.1:{port}" for port in self.ports]
         self.unused_endpoint = f"http://127.0.0.1:{base + 48}"
         self._processes = {}
@@ -71,6 +71,8 @@ class Cluster:
             command.append(f"--{listener}-listen=127.0.0.1:{port + offset}")
         for setting in [f"node.seeds={seeds}", "node.disk_reserve=64MiB", *self._settings]:
             command.append(f"--set={setting}")
+        if self._regions:
+            command.append(f"--set=node.region={self._regions[node]}")
         with open(self.directory / f"n{node + 1}.log", "ab") as log:
             self._processes[node] = subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log)
 

@@ -22,16 +22,20 @@ def python(directory, *arguments):
     return done.stdout.splitlines()
 
 
-@pytest.mark.parametrize("page", PAGES)
-def test_a_pages_examples_print_the_documented_output(cluster, client, tmp_path, page):
+def check_page(page, cluster, directory):
     program = "\n".join(re.findall(r"^```python\n(.*?)^```", (CHECKOUT / page).read_text(), re.MULTILINE | re.DOTALL))
     # Allow for a busy machine.
     program = re.sub(r"Client\((.*?)\)", r"Client(\1, timeout=30, max_attempts=100)", program)
     program = re.sub(r"http://127\.0\.0\.1:74(\d)0", lambda match: cluster.endpoints[int(match[1])], program)
     expected = re.findall(r"# => (.*)", program)
-    client.bucket("carts").delete("ada")
     assert expected
-    assert python(tmp_path, "-c", program) == expected
+    assert python(directory, "-c", program) == expected
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_a_pages_examples_print_the_documented_output(cluster, client, tmp_path, page):
+    client.bucket("carts").delete("ada")
+    check_page(page, cluster, tmp_path)
 
 
 def test_the_mirror_continues_where_it_stopped(cluster, client, tmp_path, key):
