@@ -688,7 +688,9 @@ impl Shard {
         }
 
         let now = || self.identity.clock().time().estimate();
-        Ok(entry.object.has_unseen(|dot| incoming.context().covers(dot), now)
+        // An owner that has removed an ordered key still covers its own earlier versions, which can outrank its write.
+        let is_seen = |dot| incoming.context().covers(dot) && !(incoming.is_ordered() && incoming.has_replaced(dot));
+        Ok(entry.object.has_unseen(is_seen, now)
             || !request.rules.last_write_wins && entry.object.has_other_attempt_of(&incoming))
     }
 

@@ -170,6 +170,26 @@ async fn acked_write_survives_power_loss_and_actor_changes() {
 }
 
 #[tokio::test]
+async fn ack_reports_a_higher_version_that_its_own_writer_has_removed() {
+    let disk = disk();
+    let node = start_replica(&disk);
+    let rules = MergeRules { last_write_wins: true, ..MergeRules::default() };
+
+    // Each write starts from an absent key, and its context covers the earlier ones.
+    for (stamp, order, is_outranked) in [(1_u64, 2_u8, false), (2, 1, true), (3, 3, false)] {
+        let mut payload = Payload { value: Some("v".into()), ..Payload::default() };
+        payload.set_order(&[order]);
+        let change = Write { payload, supersedes: Supersedes::Seen, request: None };
+        let minted =
+            crate::protocol::causality::write(&Object::new(), change, ActorId(7), Stamp(stamp), Stamp(0), &rules);
+
+        let (record, cause, epoch) = (encode_object(&minted.object), MergeCause::Written, Epoch::FIRST);
+        let request = MergeRequest { place: place("k"), record, rules, class: 3, flush: false, cause, epoch };
+        assert_eq!(node.replica.merge_and_compare(request).await.unwrap().has_unseen, is_outranked, "{order}");
+    }
+}
+
+#[tokio::test]
 async fn clean_restart_keeps_incarnation_only_if_a_peer_confirms_the_last_run() {
     let disk = disk();
     let first = start_replica(&disk);
