@@ -121,7 +121,7 @@ fn late_first_attempt_finds_its_retry_on_a_busy_key() {
     let create = Operation { condition: Some(Condition::Absent), ..put("0", Expiry::Never) };
     let applied = run(&mut register, &retried(0, START.now, increment(5)), START);
     let rejected = run(&mut register, &retried(1, START.now, create.clone()), START);
-    assert_eq!(rejected.output, Err(Rejection::ConditionFailed));
+    assert_eq!((&rejected.output, &rejected.entry), (&Err(Rejection::ConditionFailed), &register.entry));
 
     // A thousand writes a second, on more routes than fit, some of which hash to those of retries.
     let mut moment = START;
@@ -134,7 +134,7 @@ fn late_first_attempt_finds_its_retry_on_a_busy_key() {
     run(&mut register, &Operation::new(Action::Delete), moment);
 
     assert_eq!(run(&mut register, &keyed(0, increment(5)), moment), Applied { replayed: true, ..applied });
-    assert_eq!(run(&mut register, &keyed(1, create), moment), Applied { replayed: true, ..rejected });
+    assert_eq!(run(&mut register, &keyed(1, create), moment), Applied { replayed: true, entry: None, ..rejected });
     let evicted = retried(2, START.now + Duration::from_millis(2), increment(1));
     assert_eq!(run(&mut register, &evicted, moment).output, Err(Rejection::RetryTooOld));
     assert!(register.entry.is_none());
