@@ -58,7 +58,8 @@ deploy() {
   follow "$guide" 'tar -c'
   for name in "${MACHINES[@]}"; do
     step "starting $name"
-    sed -n '/^\[cluster\]/,/^seeds/p' "$ROOT/$guide" |
+    # The previous release refuses auto_create_buckets, and the current package must set it itself.
+    sed -n '/^auto_create_buckets/d; /^\[cluster\]/,/^seeds/p' "$ROOT/$guide" |
       sed -E "/^(name|advertise|tls\.\w+) /s/alpha/$name/; /^zone /s/\"a/\"${name:0:1}/; s/^#redis/redis/" |
       ssh "$name" 'cat >/etc/quorate/quorate.toml'
     documented "$guide" 'config check' | run_on "$name"
