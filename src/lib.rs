@@ -79,7 +79,7 @@ pub mod errors {
     pub use crate::{
         datatypes::atomic::InvalidVersion,
         kv::cache::{CacheProblem, CacheProblemKind},
-        kv::{ErrorReason, HandleError, ReplicaReport},
+        kv::{ErrorReason, HandleError, Redacted, ReplicaReport},
         node::{ConfigError, HandOverError, InvalidSampleRate, StartError, StopError},
         platform::storage::{Keyspace, StorageError},
         protocol::types::{InvalidBucket, InvalidKey},

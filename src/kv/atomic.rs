@@ -201,7 +201,7 @@ impl Error {
     /// 16 KiB, without the read right, in a batch or transaction, or on a retry. Read the key then.
     #[must_use]
     pub fn current_value(&self) -> Option<&SiblingView> {
-        self.current.as_deref()
+        self.current.as_ref().map(|current| &*current.0)
     }
 }
 
@@ -404,7 +404,7 @@ pub(super) fn rejection_error(id: &ObjectId, rejection: Rejection, applied: &App
                 format!("the condition does not hold: {id} has no value")
             };
             let context = Some(Box::new(context_of(applied)));
-            let current = applied.entry_view().map(Box::new);
+            let current = applied.entry_view().map(|view| super::Redacted(Box::new(view)));
             Error { context, current, ..Error::refused(ErrorCode::PreconditionFailed, detail) }
         }
         Rejection::NotAnInteger => {

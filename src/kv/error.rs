@@ -224,8 +224,26 @@ pub struct Error {
     /// See [`Error::failed_condition`]. A wider type would enlarge every `Result` of the API.
     pub(crate) failed_condition: Option<u16>,
     /// See [`Error::current_value`]. Peers do not exchange it.
-    pub(crate) current: Option<Box<SiblingView>>,
+    pub(crate) current: Option<Redacted<Box<SiblingView>>>,
     pub(crate) internal_cause: Option<InternalCause>,
+}
+
+/// Stored data in an error. Applications log errors, so `Debug` leaves it out.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Redacted<T>(pub T);
+
+impl<T> std::fmt::Debug for Redacted<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("..")
+    }
+}
+
+impl<T> std::ops::Deref for Redacted<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.0
+    }
 }
 
 impl Error {

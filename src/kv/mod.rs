@@ -72,7 +72,7 @@ pub(crate) use convert::{
 pub use defaults::BucketDefaults;
 pub use ensure::Confirmation;
 pub(crate) use error::InternalCause;
-pub use error::{Error, ErrorCode, ReplicaReport};
+pub use error::{Error, ErrorCode, Redacted, ReplicaReport};
 pub use handle::{BoxError, BucketHandle, Codec, Counter, HandleError, Json, LockGuard, Map, Set, Transaction};
 pub use handle::{KeyEntry, Scan, ScanEntry, ScanPage};
 pub use index::{BuildState, IndexKv, IndexProgress, IndexStatus};

@@ -188,7 +188,11 @@ impl<C> BucketHandle<C> {
             // With an unknown outcome, the condition may have failed because an earlier attempt was applied.
             (ErrorCode::PreconditionFailed, Outcome::NotApplied) => {
                 let value = error.current_value().and_then(|current| Some(current.value.as_ref()?.bytes.clone()));
-                HandleError::ConditionFailed { key: key.into(), current: error.current_version(), value }
+                HandleError::ConditionFailed {
+                    key: key.into(),
+                    current: error.current_version(),
+                    value: value.map(crate::kv::Redacted),
+                }
             }
             _ => error.into(),
         })

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::kv::{Error, Outcome, Version};
+use crate::kv::{Error, Outcome, Redacted, Version};
 use crate::protocol::types::{InvalidBucket, InvalidKey};
 
 /// An error from a loader or codec.
@@ -34,7 +34,7 @@ pub enum HandleError {
         /// The version of the key's value, or `None` if it has no value.
         current: Option<Version>,
         /// That value, if the response [had it](Error::current_value).
-        value: Option<Bytes>,
+        value: Option<Redacted<Bytes>>,
     },
     /// A lock was lost before it was released, so another client may have held it meanwhile.
     #[error("the lock {key:?} was lost before it was released")]

@@ -423,7 +423,7 @@ impl ProblemDocument {
             context: self.context.map(Box::new),
             explain: None,
             failed_condition: self.condition,
-            current: self.current.and_then(EnvelopeSibling::view).map(Box::new),
+            current: self.current.and_then(EnvelopeSibling::view).map(|view| super::Redacted(Box::new(view))),
             internal_cause: self.recorded.then_some(InternalCause::RecordedRejection),
         }
     }

@@ -60,6 +60,8 @@ async fn conditions_decide(bucket: &BucketHandle) {
     };
     let first = bucket.put_if_absent("name", "ada").await.unwrap();
     assert_eq!(current(bucket.put_if_absent("name", "bob").await.unwrap_err()), Some(first));
+    let failed = bucket.put_if_absent("name", "bob").await.unwrap_err();
+    assert!(!format!("{failed:?} {failed}").contains("\"ada"), "a logged error must not show the value: {failed:?}");
     assert_eq!(bucket.get_with_version("name").await.unwrap(), Some(("ada".into(), first)));
     let second = bucket.compare_and_set("name", first, "bob").await.unwrap();
     assert_eq!(current(bucket.compare_and_set("name", first, "eve").await.unwrap_err()), Some(second));
