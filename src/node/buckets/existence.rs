@@ -128,7 +128,7 @@ impl ExistenceCheck {
 fn no_such_bucket(bucket: &Bucket) -> Error {
     let detail = format!(
         "bucket {bucket} does not exist, and cluster.auto_create_buckets is false; check the name, or create it with \
-         `quorate bucket set {bucket}`"
+         `quorate bucket set {bucket} mode=siblings`"
     );
     Error::refused(ErrorCode::NotKnown, detail).with_reason(ErrorReason::NoSuchBucket)
 }

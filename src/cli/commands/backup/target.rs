@@ -136,7 +136,7 @@ impl Target<'_> {
         let view = created.map_err(|error| {
             let failure = Failure::from_read_error(&error);
             let text = format!("cannot create it with {}: {}", Value::Object(settings), failure.text);
-            Failure::new(failure.exit, text, format!("create it with `quorate bucket set {bucket}`"))
+            Failure::new(failure.exit, text, format!("create it with `quorate bucket set {bucket} SETTING=VALUE`"))
         })?;
         note(&format!("note: created {bucket}"));
         Ok(view)

@@ -8,8 +8,8 @@ use crate::cli::config;
 use crate::cli::support::args::ConnectionArgs;
 
 pub(in crate::cli) const BUCKET: &str = "\
-Buckets do not have to be created: an unconfigured bucket uses the cluster's defaults. Any node can change any bucket.
-A change returns once it is committed and all live members have applied it.
+A bucket that nobody has created uses the cluster's defaults, unless cluster.auto_create_buckets is false.
+Any node can change any bucket. A change returns once it is committed and all live members have applied it.
 
 Examples:
   quorate bucket list
