@@ -28,9 +28,9 @@ async fn keys_read(base: u16) -> u64 {
 }
 
 #[tokio::test]
-async fn folders_are_listed_without_reading_their_keys() {
+async fn large_folders_are_listed_without_reading_most_of_their_keys() {
     let (_node, base) = single_node();
-    let rows: String = (0..3000).map(|number| format!("dir{}/{number}\n", number % 3)).collect();
+    let rows: String = (0..15_000).map(|number| format!("dir{}/{number}\n", number % 3)).collect();
     import(0, base, "b --key id", format!("id\ndir1.txt\n{rows}"));
 
     for (flags, expected) in
@@ -39,7 +39,8 @@ async fn folders_are_listed_without_reading_their_keys() {
         let before = keys_read(base).await;
         assert_eq!(run(base, &format!("keys b --delimiter /{flags}")), expected);
         let read = keys_read(base).await - before;
-        assert!((4..=5 * 32).contains(&read), "the node read {read} of 3,001 keys");
+        // Each folder costs about one default page, whatever its size.
+        assert!((4..=5 * 1000).contains(&read), "the node read {read} of 15,001 keys");
     }
 
     assert_eq!(run(base, "keys b --delimiter / --count"), "4\n");
