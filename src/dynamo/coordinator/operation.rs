@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::object_route::ObjectRoute;
 use crate::dynamo::replica::{KeyMemory, LoggedRequest};
 use crate::kv::{Counted, ReadOptions, RepairMode};
+use crate::protocol::causality::mergeable::Command;
 use crate::protocol::causality::{
     Dot, ExpiryChange, Fingerprint, Object, Payload, RequestId, Supersedes, VersionVector,
 };
@@ -158,8 +159,10 @@ impl QuorumWrite {
         self.time.deadline
     }
 
-    pub(super) const fn sets_expiry(&self) -> bool {
-        self.payload.value.is_some() && self.ttl.is_some() || self.payload.expires_at.is_some()
+    pub(super) fn sets_expiry(&self) -> bool {
+        // The `ttl` of a delete is no expiry. An update that adds nothing has no value either.
+        let is_delete = self.payload.value.is_none() && !Command::is_in(&self.payload);
+        self.ttl.is_some() && !is_delete || self.payload.expires_at.is_some()
     }
 
     /// Returns whether the result depends on the expiry that the key already has.

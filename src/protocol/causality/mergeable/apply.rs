@@ -100,6 +100,10 @@ impl Command {
         Payload { value: self.update.adds().then(Bytes::new), meta, written_at, ..Payload::default() }
     }
 
+    pub(crate) fn is_in(payload: &Payload) -> bool {
+        payload.meta.contains_key(COMMAND)
+    }
+
     /// Returns the command that only replaces the heads it sees, and so gives the key the most recently set expiry.
     pub(crate) fn adopt_expiry(data_type: DataType) -> Self {
         Self {
