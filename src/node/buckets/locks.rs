@@ -6,8 +6,8 @@ use super::changes::{BucketChanges, bucket_error};
 use crate::dynamo::cluster::EarlierTwin;
 use crate::features::cache::Source;
 use crate::features::transactions::TransactionHost;
-use crate::kv::Error;
 use crate::kv::transaction::not_linearizable_error;
+use crate::kv::{Error, ErrorCode};
 use crate::node::state::NodeState;
 use crate::platform::env::BoxFuture;
 use crate::protocol::ring::transactions::enable;
@@ -36,9 +36,19 @@ impl TransactionHost for LockSupport {
                 return Ok(());
             }
 
-            // Concurrent proposals from one node would only preempt each other.
-            let _one_at_a_time = self.marking_bucket.lock().await;
-            self.changes.propose_bucket_change(deadline, EarlierTwin::Wins, None, mark).await.map(drop)
+            let change = async {
+                // Concurrent proposals from one node would only preempt each other.
+                let _one_at_a_time = self.marking_bucket.lock().await;
+                self.changes.propose_bucket_change(deadline, EarlierTwin::Wins, None, mark).await.map(drop)
+            };
+
+            // A round of the proposal can outlast the deadline.
+            let env = &self.node.env;
+            env.timeout(deadline.since(env.clock.now()), change).await.unwrap_or_else(|_| {
+                let detail = "a bucket's first transaction changes the layout, which needs a majority of the members and \
+                              has not finished in time; retry with a longer timeout";
+                Err(Error::refused(ErrorCode::WriteTimeout, detail))
+            })
         })
     }
 }
