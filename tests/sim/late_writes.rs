@@ -184,11 +184,15 @@ impl Run {
             if mode != "linearizable" {
                 delete.context = Some(self.read(&id).await.context);
             }
-            join(
-                self.write(WriteRequest::delete(id.clone()).with_options(delete)),
-                self.write(touch.with_options(expiring("race", 5 * HOUR))),
-            )
-            .await;
+            let touch = touch.with_options(expiring("race", 5 * HOUR));
+            let race = async {
+                match method {
+                    Method::Real => drop(self.write(touch).await),
+                    // The retry of an overwrite that has met the delete can stay unknown for good.
+                    Method::Imitated => drop(self.send(touch).await),
+                }
+            };
+            join(self.write(WriteRequest::delete(id.clone()).with_options(delete)), race).await;
             let found = expiries().await;
             self.check(found.is_empty(), || format!("{id} is back after its delete"));
             self.world.time.sleep(THINK_TIME).await;
