@@ -49,6 +49,10 @@ async fn keys_that_concurrent_writes_merged_past_the_limits_are_imported_and_res
             assert!(response.status().is_success(), "{bucket}: {}", response.text().await.unwrap());
         }
     }
+    // A node that has not noticed the cut yet could still do so just after it heals.
+    for server in &cluster.servers {
+        server.wait_until_up(1).await;
+    }
     fault(&cluster, &["heal"]);
     for server in &cluster.servers {
         server.wait_until_up(2).await;
