@@ -219,3 +219,11 @@ def test_error_codes_are_those_of_the_server(cluster):
     assert set(ErrorCode) - codes == {ErrorCode.UNREACHABLE, ErrorCode.UNEXPECTED}
     administration = {"paused", "precondition_required"}
     assert codes - set(ErrorCode) == administration | {"not_found", "siblings"}
+
+
+def test_get_and_touch_names_the_key_with_and_without_a_value(client, key):
+    bucket = client.bucket("plain")
+    assert bucket.get_and_touch(key, ttl=60).key == key
+    bucket.put(key, b"v")
+    entry = bucket.get_and_touch(key, ttl=60)
+    assert (entry.key, entry.value) == (key, b"v")

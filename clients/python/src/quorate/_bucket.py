@@ -206,7 +206,7 @@ class BucketCore(Generic[T]):
             return (yield from self.nodes.call(request, decode_response, document.get("timeout")))
         except ConditionFailedError as error:
             if current := error.args[0].current:
-                [error.current] = wire.decode_entry(document["key_b64"], [current], error.etag, self.codec).siblings
+                [error.current] = wire.decode_entry("", [current], error.etag, self.codec).siblings
             raise
 
     def context_read(self, operation: Operation[T], write: Document) -> Plan[ContextRead | None]:
@@ -301,7 +301,7 @@ class BucketCore(Generic[T]):
 
     def increment(self, operation: Increment) -> Plan[Sum]:
         def decode(result: Document) -> Sum:
-            [total] = wire.decode_entry(result["key_b64"], result["siblings"], None, TEXT).siblings
+            [total] = wire.decode_entry(operation.key, result["siblings"], None, TEXT).siblings
             return Sum(int(total.value), total.expires_at)
 
         return self._run(operation, decode)
@@ -311,7 +311,7 @@ class BucketCore(Generic[T]):
 
     def get_and_touch(self, operation: Touch) -> Plan[Entry[T]]:
         operation.options["return"] = "body"
-        absent = wire.decode_entry(wire.encode_key(operation.key), [], None, self.codec)
+        absent = wire.decode_entry(wire.decode_key(wire.encode_key(operation.key)), [], None, self.codec)
         return _or_if_no_value(self.read(operation), absent)
 
     def versioned_get(self, key: Key, options: dict[str, Any]) -> Plan[Get]:
