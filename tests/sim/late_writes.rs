@@ -188,7 +188,7 @@ impl Run {
             let race = async {
                 match method {
                     Method::Real => drop(self.write(touch).await),
-                    // The retry of an overwrite that has met the delete can stay unknown for good.
+                    // The retry of an overwrite that has met the delete can report an unknown outcome every time.
                     Method::Imitated => drop(self.send(touch).await),
                 }
             };

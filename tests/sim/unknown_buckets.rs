@@ -1,4 +1,4 @@
-//! Writes to buckets that nobody has created, with `cluster.auto_create_buckets = false`.
+//! Writes to buckets that were never created, with `cluster.auto_create_buckets = false`.
 
 use futures_util::future::join_all;
 use quorate::kv::ErrorReason;

@@ -1,4 +1,4 @@
-//! Refuses writes to buckets that nobody has created, unless `cluster.auto_create_buckets` is set.
+//! Refuses writes to buckets that were never created, unless `cluster.auto_create_buckets` is set.
 //!
 //! **Guarantee.** A write gets [`ErrorReason::NoSuchBucket`] only if, when it arrived, the bucket had no acknowledged
 //! creation and no keys at a quorum. Both facts therefore come from a lookup that began after the write arrived. If too few

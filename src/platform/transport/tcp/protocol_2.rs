@@ -47,7 +47,7 @@ struct ExtendedWrite {
 impl ExtendedWrite {
     /// Returns `None` if release 0.8.0 reads every field that `write` uses.
     fn of(write: &ForwardedWrite) -> Option<Self> {
-        // The pattern has no `..`, so that nobody can add a field that release 0.8.0 ignores without deciding that here.
+        // The pattern has no `..`, so that a new field does not compile until this file handles it.
         #[rustfmt::skip]
         let ForwardedWrite {
             target: _, level: _, durable: _, payload: _, supersedes: _, context: _, request_id: _, fingerprint: _,
