@@ -17,6 +17,7 @@ from quorate import (
     NotAppliedError,
     Put,
     RequestError,
+    SupersededError,
     Transaction,
     UnknownOutcomeError,
     WriteResult,
@@ -120,8 +121,9 @@ def serve(call: dict[str, Any]) -> None:
     try:
         reply["result"] = run(**call)
     except Exception as error:
-        kinds = {NotAppliedError: "not_applied", UnknownOutcomeError: "unknown", Exception: "other"}
-        reply |= {"error": next(kinds[kind] for kind in kinds if isinstance(error, kind)), "message": repr(error)}
+        kinds = {NotAppliedError: "not_applied", UnknownOutcomeError: "unknown", SupersededError: "superseded"}
+        kind = next((kinds[kind] for kind in kinds if isinstance(error, kind)), "other")
+        reply |= {"error": kind, "message": repr(error)}
     with _output:
         print(json.dumps(reply), flush=True)
 

@@ -103,10 +103,14 @@ impl Driver {
             "put" => json!(bucket.put(key, &[item()].into()).await?),
             "advance" => json!(bucket.advance(key, &[item()].into()).await?),
             "delete" => json!(bucket.delete(key).await?),
-            "batch_put" => {
+            "batch_put" | "batch_advance" => {
                 // A single entry would not be sent as a batch.
                 let (items, other) = (Items::from([item()]), format!("{key}+"));
-                json!(bucket.put_many([(key, &items), (other.as_str(), &items)]).await.remove(0)?)
+                let entries = [(key, &items), (other.as_str(), &items)];
+                match call.op.as_str() {
+                    "batch_put" => json!(bucket.put_many(entries).await.remove(0)?),
+                    _ => json!(bucket.advance_many(entries).await.remove(0)?),
+                }
             }
             "transact" => json!(bucket.transaction(|tx| async move { tx.put(key, &[item()].into()) }).await?),
             "touch" if call.options.get("ttl").is_some_and(|ttl| ttl == "never") => json!(bucket.persist(key).await?),
@@ -183,7 +187,11 @@ async fn main() {
             let reply = match running.await {
                 Ok(Ok(result)) => json!({"id": id, "result": result}),
                 Ok(Err(error)) => {
-                    let kind = if error.outcome() == Outcome::NotApplied { "not_applied" } else { "unknown" };
+                    let kind = match error {
+                        HandleError::Superseded { .. } => "superseded",
+                        _ if error.outcome() == Outcome::NotApplied => "not_applied",
+                        _ => "unknown",
+                    };
                     json!({"id": id, "error": kind, "message": error.to_string()})
                 }
                 Err(panic) => json!({"id": id, "error": "other", "message": panic.to_string()}),

@@ -9,6 +9,7 @@ import {
   type Lock,
   NotAppliedError,
   RequestError,
+  SupersededError,
   UnknownOutcomeError,
   WriteResult,
 } from 'quorate';
@@ -137,6 +138,7 @@ async function run({ op, key, argument, ...call }: Call): Promise<unknown> {
 
 function kindOf(error: unknown): string {
   if (error instanceof NotAppliedError) return 'not_applied';
+  if (error instanceof SupersededError) return 'superseded';
   return error instanceof UnknownOutcomeError ? 'unknown' : 'other';
 }
 

@@ -31,7 +31,7 @@ class Call:
     """The options of the call itself."""
 
 
-ErrorKind = Literal["not_applied", "unknown", "other"]
+ErrorKind = Literal["not_applied", "unknown", "superseded", "other"]
 _EXIT_CODES: dict[int, ErrorKind] = {4: "not_applied", 6: "unknown", 7: "not_applied"}
 
 

@@ -588,7 +588,7 @@ ORDERED = {"mode": "lww", "order_by": "/0"}
 
 
 @scenario("order", bucket=ORDERED, op="advance")
-@scenario("order", WITH_CALL_OPTIONS, bucket=ORDERED, op="batch_advance")
+@scenario("order", LIBRARIES, bucket=ORDERED, op="batch_advance")
 def a_lower_value_succeeds_and_says_that_it_changed_nothing(case: Case, op: str) -> None:
     equal(getattr(case.near, op)("b"), True)
     equal(getattr(case.far, op)("a"), False)
@@ -599,6 +599,18 @@ def a_lower_value_succeeds_and_says_that_it_changed_nothing(case: Case, op: str)
 
     case.near.delete()
     equal(getattr(case.far, op)("d"), False)
+    equal(case.values(), [])
+
+
+@scenario("order", LIBRARIES, bucket=ORDERED)
+def a_superseded_update_returns_the_higher_value_and_fails_after_a_delete(case: Case) -> None:
+    equal(case.near.update("b"), ["b"])
+    equal(case.far.update("a"), ["b"])
+    equal(case.far.update("c"), ["b", "c"])
+
+    case.near.delete()
+    with fails("superseded"):
+        case.far.update("d")
     equal(case.values(), [])
 
 

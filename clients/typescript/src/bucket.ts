@@ -141,7 +141,7 @@ export class Bucket<T> {
    * Replaces the key's siblings with `change(siblings)`, and returns that value.
    *
    * A concurrent write survives as a sibling. In a linearizable bucket, or a cache without a source, it makes
-   * the function run again instead.
+   * the function run again instead. In a bucket with `order_by`, a higher value stays, and is returned instead.
    * The value keeps its metadata and expiry, unless the call or handle sets them. A bucket's TTL can extend it.
    */
   update(key: Key, change: (siblings: T[]) => T | Promise<T>, options: UpdateOptions = {}): Promise<T> {

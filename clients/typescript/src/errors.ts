@@ -202,6 +202,9 @@ export class CursorExpiredError extends NotAppliedError {}
 /** An attempt to get the one value of a key that has several. */
 export class SiblingsError extends QuorateError {}
 
+/** An update that was superseded in a bucket with `order_by`, and has no higher value to return. */
+export class SupersededError extends QuorateError {}
+
 /** A listing or count that would omit keys, because some partitions have too few reachable replicas. */
 export class IncompleteListingError extends NotAppliedError {}
 

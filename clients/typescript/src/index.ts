@@ -15,6 +15,7 @@ export {
   QuorateError,
   RequestError,
   SiblingsError,
+  SupersededError,
   UnknownOutcomeError,
 } from './errors.js';
 export type { Explain, ExplainedReplica, ExplainedStep } from './explain.js';

@@ -4,7 +4,7 @@ import { BUCKET, CALL, checked, DESCRIPTION, pick, READ } from './checks.js';
 import { implies } from './context-read.js';
 import type { Core, Settings } from './core.js';
 import { decodeWrite } from './decode.js';
-import { ConditionFailedError } from './errors.js';
+import { ConditionFailedError, RequestError, SupersededError } from './errors.js';
 import { Inheritance } from './inheritance.js';
 import type { Key, UpdateOptions } from './options.js';
 import type { ReadResult } from './results.js';
@@ -30,13 +30,24 @@ export async function update<T>(
       const unchanged = current.etag ? { ifMatch: current.etag } : { ifAbsent: true };
       const condition = current.context === NO_HISTORY ? unchanged : {};
       const put = { ...given, ...condition, op: 'put', key, value, context: current.context } as const;
-      await core.run(put, decodeWrite, (plain) => inherited.complete(plain, given));
-      return value;
+      const written = await core.run(put, decodeWrite, (plain) => inherited.complete(plain, given));
+      return written.superseded ? await readWinner(core, key, given, settings) : value;
     } catch (error) {
       if (!(error instanceof ConditionFailedError)) throw error;
     }
     await sleep(backoff(conflicts, 250), core.callOptions(given).signal);
   }
+}
+
+/** Returns the value that has superseded an update. */
+async function readWinner<T>(core: Core<T>, key: Key, given: UpdateOptions, settings: Settings): Promise<T> {
+  const message = `the update of ${String(key)} was superseded, and the key is deleted, has expired or could not be read`;
+  const { siblings } = await read(core, key, given, settings).catch((cause: unknown) => {
+    // That error would say that nothing was applied, although an earlier attempt of the put may have been.
+    throw cause instanceof RequestError ? new SupersededError(message, { cause }) : cause;
+  });
+  if (!siblings[0]) throw new SupersededError(message);
+  return siblings[0].value;
 }
 
 /** Reads what both levels see, as before a put. It fails without the read level, because the result depends on it. */

@@ -36,6 +36,14 @@ pub enum HandleError {
         /// That value, if the response [had it](Error::current_value).
         value: Option<Redacted<Bytes>>,
     },
+    /// An update was superseded in a bucket with `order_by`, and has no higher value to return.
+    #[error("the update of key {key:?} was superseded, and the key is deleted, has expired or could not be read")]
+    Superseded {
+        /// The key.
+        key: String,
+        /// The error of the read, if it failed.
+        source: Option<Box<Error>>,
+    },
     /// A lock was lost before it was released, so another client may have held it meanwhile.
     #[error("the lock {key:?} was lost before it was released")]
     LockLost {
@@ -77,6 +85,8 @@ impl HandleError {
     pub fn outcome(&self) -> Outcome {
         match self {
             Self::Kv(error) => error.outcome,
+            // A retry is also superseded if its first attempt was stored, and a delete followed that.
+            Self::Superseded { .. } => Outcome::Unknown,
             _ => Outcome::NotApplied,
         }
     }

@@ -37,6 +37,14 @@ impl BucketHandle {
         &self,
         entries: impl IntoIterator<Item = (impl AsRef<str>, impl Into<Value>)>,
     ) -> Vec<Result<(), HandleError>> {
+        discard_flags(self.advance_many(entries).await)
+    }
+
+    /// Like [`put_many`](Self::put_many), with the results of [`advance`](Self::advance).
+    pub async fn advance_many(
+        &self,
+        entries: impl IntoIterator<Item = (impl AsRef<str>, impl Into<Value>)>,
+    ) -> Vec<Result<bool, HandleError>> {
         let entries = entries.into_iter().map(|(key, value)| (key.as_ref().to_owned(), Ok(value.into()))).collect();
         self.replace_many(entries).await
     }
@@ -49,6 +57,17 @@ impl<T: Serialize + DeserializeOwned> BucketHandle<Json<T>> {
         &self,
         entries: impl IntoIterator<Item = (impl AsRef<str>, &'a T)>,
     ) -> Vec<Result<(), HandleError>>
+    where
+        T: 'a,
+    {
+        discard_flags(self.advance_many(entries).await)
+    }
+
+    /// Like [`put_many`](Self::put_many), with the results of [`advance`](Self::advance).
+    pub async fn advance_many<'a>(
+        &self,
+        entries: impl IntoIterator<Item = (impl AsRef<str>, &'a T)>,
+    ) -> Vec<Result<bool, HandleError>>
     where
         T: 'a,
     {
@@ -92,7 +111,7 @@ impl<C> BucketHandle<C> {
         Self { batches: Some(std::sync::Arc::new(client)), ..self }
     }
 
-    async fn replace_many(&self, entries: Vec<(String, Result<Value, HandleError>)>) -> Vec<Result<(), HandleError>> {
+    async fn replace_many(&self, entries: Vec<(String, Result<Value, HandleError>)>) -> Vec<Result<bool, HandleError>> {
         let mut results = Vec::with_capacity(entries.len());
         let mut batch = Puts::default();
         for (key, value) in entries {
@@ -108,7 +127,7 @@ impl<C> BucketHandle<C> {
         results
     }
 
-    async fn replace_batch(&self, puts: Puts) -> Vec<Result<(), HandleError>> {
+    async fn replace_batch(&self, puts: Puts) -> Vec<Result<bool, HandleError>> {
         let mut batched = self.write_batch(&puts).await.into_iter();
         let writes: Vec<_> = puts
             .keys
@@ -119,11 +138,11 @@ impl<C> BucketHandle<C> {
         run_all(writes).await
     }
 
-    async fn finish_put(&self, key: &str, value: Value, batched: Option<BatchResult>) -> Result<(), HandleError> {
+    async fn finish_put(&self, key: &str, value: Value, batched: Option<BatchResult>) -> Result<bool, HandleError> {
         match batched {
-            Some(BatchResult::Wrote(Ok(_))) => Ok(()),
+            Some(BatchResult::Wrote(Ok(answer))) => Ok(!answer.superseded),
             Some(BatchResult::Wrote(Err(error))) if error.outcome != Outcome::NotApplied => Err(error.into()),
-            _ => self.replace(key, Some(value)).await.map(drop),
+            _ => self.replace(key, Some(value)).await,
         }
     }
 
@@ -188,6 +207,10 @@ impl<C> BucketHandle<C> {
             results.unwrap_or_else(|error| vec![BatchResult::Wrote(Err(error)); are_sent.len()]).into_iter();
         are_sent.into_iter().map(|is_sent| if is_sent { results.next() } else { None }).collect()
     }
+}
+
+fn discard_flags(results: Vec<Result<bool, HandleError>>) -> Vec<Result<(), HandleError>> {
+    results.into_iter().map(|result| result.map(drop)).collect()
 }
 
 /// Puts of different keys that fit in one batch.

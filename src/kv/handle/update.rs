@@ -27,6 +27,7 @@ impl<C: Codec> BucketHandle<C> {
     /// `merge` receives no value for a missing key, and several, newest first, after concurrent writes. In a bucket with
     /// siblings, concurrent updates both succeed, and the next one merges their results. In a linearizable bucket, or a cache
     /// without a source, a clone of `merge` runs again if another client has written first. A cache with an origin refuses it.
+    /// In a bucket with `order_by`, a higher value stays, and is returned instead.
     ///
     /// The result keeps the metadata and content type of the newest value. It expires when the last of the values would
     /// have, or after the bucket's `ttl` if that is later. A [`ttl`](Self::ttl) of the handle replaces both.
@@ -51,7 +52,8 @@ impl<C: Codec> BucketHandle<C> {
             let defaults = self.write_defaults().await?;
             // The result must not come from fewer versions than the read level promises.
             let reads = self.overrides.context_read(defaults).may_miss_if(false);
-            let found = Box::pin(reads.read(&*self.kv, &id, self.overrides.read(defaults))).await?;
+            let read = || Box::pin(reads.read(&*self.kv, &id, self.overrides.read(defaults)));
+            let found = read().await?;
 
             let inherited = Inheritance::of(&found.siblings);
             let condition = condition_in_cache(&found);
@@ -62,22 +64,33 @@ impl<C: Codec> BucketHandle<C> {
             let request = WriteRequest { condition, ..WriteRequest::put(id.clone(), value).with_options(options) };
             let request = inherited.apply_expiry(request);
             let written = match condition {
-                Some(_) => self.kv.submit(self.overrides.apply_to(request)).await.map(drop),
-                None => self.put_or_delete(request).await.map(drop),
+                Some(_) => self.kv.submit(self.overrides.apply_to(request)).await.map(|_| true),
+                None => self.put_or_delete(request).await,
             };
 
             // In a linearizable bucket, the context is the condition.
             let is_conditional = condition.is_some() || defaults.max_clock_drift.is_some();
             let has_lost =
                 |error: &Error| error.code == ErrorCode::PreconditionFailed && error.outcome == Outcome::NotApplied;
-            if !(is_conditional && written.as_ref().is_err_and(has_lost)) {
-                return Ok(written.map(|()| merged)?);
+            match written {
+                Ok(true) => return Ok(merged),
+                Ok(false) => return Self::decode_winner(key, read().await),
+                Err(error) if is_conditional && has_lost(&error) => {}
+                Err(error) => return Err(error.into()),
             }
 
             let env = self.kv.environment();
             env.clock.sleep(env.backoff(CONFLICT_BACKOFF, conflicts)).await;
             conflicts = conflicts.saturating_add(1);
         }
+    }
+
+    /// Returns the value that has superseded an update.
+    fn decode_winner(key: &str, read: Result<ReadAnswer, Error>) -> Result<C::Item, HandleError> {
+        // The read's own error would say that nothing was applied, although an earlier attempt of the put may have been.
+        let superseded = |source| HandleError::Superseded { key: key.to_owned(), source };
+        let found = read.map_err(|error| superseded(Some(Box::new(error))))?;
+        Self::decode(key, values(found).next().ok_or_else(|| superseded(None))?)
     }
 
     fn decode_entry(key: &str, found: ReadAnswer) -> Result<KeyEntry<C::Item>, HandleError> {

@@ -14,6 +14,7 @@ from ._errors import (
     QuorateError,
     RequestError,
     SiblingsError,
+    SupersededError,
     UnknownOutcomeError,
 )
 from ._explain import Explain, ExplainedReplica, ExplainedStep
@@ -73,6 +74,7 @@ __all__ = [
     "Sibling",
     "SiblingsError",
     "Sum",
+    "SupersededError",
     "Transaction",
     "UnknownOutcomeError",
     "WriteResult",

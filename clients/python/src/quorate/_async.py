@@ -185,7 +185,7 @@ class AsyncBucket(Generic[T]):
         """Replaces the key's siblings with `function(siblings)`, and returns that value.
 
         A concurrent write survives as a sibling. In a linearizable bucket, or a cache without a source, it makes
-        the function run again instead.
+        the function run again instead. In a bucket with `order_by`, a higher value stays, and is returned instead.
         The value keeps its metadata and expiry, unless the call or handle sets them. A bucket's TTL can extend it.
         """
         return await self.update_entry(key, lambda current: function(current.values), **options)

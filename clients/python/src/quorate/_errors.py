@@ -258,6 +258,10 @@ class SiblingsError(QuorateError):
     """An attempt to get the one value of a key that has several."""
 
 
+class SupersededError(QuorateError):
+    """An update that was superseded in a bucket with `order_by`, and has no higher value to return."""
+
+
 class IncompleteListingError(NotAppliedError):
     """A listing or count that would omit keys, because some partitions have too few reachable replicas."""
 

@@ -5,7 +5,7 @@ from typing import Any, TypeVar
 
 from ._bucket import BucketCore, Settings
 from ._context_read import implies
-from ._errors import ConditionFailedError
+from ._errors import ConditionFailedError, RequestError, SupersededError
 from ._inheritance import inherit
 from ._operations import Get, Key, Put, UpdateOptions, checked
 from ._plan import Plan, Sleep, backoff
@@ -31,11 +31,25 @@ def update(bucket: BucketCore[T], key: Key, function: Callable[[ReadResult[T]], 
         if current.context == NO_HISTORY:
             put.options.update({"if_match": current.etag} if current.etag else {"if_absent": True})
         try:
-            yield from bucket.write(put)
-            return value
+            written = yield from bucket.write(put)
         except ConditionFailedError:
             yield Sleep(backoff(conflicts, cap=0.25))
             conflicts += 1
+        else:
+            return (yield from _read_winner(bucket, key, given, settings)) if written.superseded else value
+
+
+def _read_winner(bucket: BucketCore[T], key: Key, given: dict[str, Any], settings: Settings) -> Plan[T]:
+    """Returns the value that has superseded an update."""
+    message = f"the update of key {key!r} was superseded, and the key is deleted, has expired or could not be read"
+    try:
+        winner = yield from _read(bucket, key, given, settings)
+    except RequestError as error:
+        # That error would say that nothing was applied, although an earlier attempt of the put may have been.
+        raise SupersededError(message) from error
+    if not winner.exists:
+        raise SupersededError(message)
+    return winner.values[0]
 
 
 def _read(bucket: BucketCore[T], key: Key, given: dict[str, Any], settings: Settings) -> Plan[ReadResult[T]]:
