@@ -105,7 +105,9 @@ impl<'a> Batch<'a> {
     pub(super) async fn run(mut self) {
         let env = &self.proposer.inner.env;
         let mut retries = 0;
+        let mut while_in_doubt = None;
         let error = loop {
+            let guard = self.proposer.inner.layout_manager.in_flight().take();
             let error = match self.round().await {
                 Ok(chosen) => return self.reply(chosen, retries > 0),
                 // Only a majority can tell whether an earlier round has applied the batch.
@@ -117,6 +119,13 @@ impl<'a> Batch<'a> {
                 Err(RoundError::Fatal(error)) => break error,
                 Err(RoundError::Retry(error)) => error,
             };
+
+            // Only an owner can learn the outcome, so no layout change may take the key away between two rounds.
+            if self.attempts.may_have_applied() && !env.buggify.injects(Bug::LayoutChangesBetweenRounds) {
+                while_in_doubt.get_or_insert(guard);
+            } else {
+                drop(guard);
+            }
 
             let delay = env.backoff(BACKOFF, retries);
             if time_left(self.deadline, env.clock.now()) <= delay {

@@ -51,6 +51,8 @@ pub enum Bug {
     RetryIgnoresHistory,
     /// A proposal that missed its majority is reported as not applied.
     DefeatMeansNotApplied,
+    /// A proposer acknowledges a new layout while it does not know whether its proposal was chosen.
+    LayoutChangesBetweenRounds,
     /// A read returns the highest proposal without confirming that it is chosen.
     ReadSkipsVotes,
     /// A read treats an expired value as absent without committing a delete.

@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use quorate::Version;
 use quorate::dynamo::replica::Reserve;
 use quorate::kv::admin::WorkerCommand;
+use quorate::kv::admin::layouts::{CommitRequest, PlanRequest};
 use quorate::listing::ListOptions;
 use quorate::options::{Lifetime, ReadOptions, WriteOptions, WriteRequest};
 use quorate::platform::env::Bug;
@@ -130,6 +131,29 @@ async fn repeated_round_applies_once(time: SimTime, bug: Option<Bug>) -> bool {
     tokio::join!(world.increment(first), heal).0 == Ok(2)
 }
 
+async fn leaving_proposer_learns_its_outcome(time: SimTime, bug: Option<Bug>) -> bool {
+    let (world, [first, .., other]) = start(time, bug).await;
+    assert_eq!(world.increment(first).await, Ok(1));
+    world.lose(move |from, _, request| from == first && is_vote(request));
+
+    let options = WriteOptions { timeout: 30 * SECOND, ..WriteOptions::default() };
+    let increment = world.submit(other, WriteRequest::increment(id("k"), 1).with_options(options));
+    let remove_and_heal = async {
+        time.sleep(SECOND / 10).await;
+        let admin = world.cluster.node(other).unwrap();
+        let plan =
+            admin.plan(PlanRequest { leave: vec![format!("n{first}")], ..PlanRequest::default() }).await.unwrap();
+        admin.commit(plan.id, CommitRequest { version: plan.version, ..CommitRequest::default() }).await.unwrap();
+        time.sleep(20 * SECOND).await;
+        world.heal();
+    };
+    let (written, ()) = tokio::join!(increment, remove_and_heal);
+
+    let has_left = || world.cluster.node(other).unwrap().layout().waits_for.is_empty();
+    assert!(world.cluster.until(60 * SECOND, has_left).await, "the layout change does not finish");
+    written.is_ok() && world.read(other, id("k")).await.unwrap() == "2"
+}
+
 async fn rolled_back_owner_abstains(time: SimTime, bug: Option<Bug>) -> bool {
     let (world, [first, second, third, _]) = start(time, bug).await;
     world.cluster.apply(&SimFault::KeepCopy { node: third }).await;
@@ -181,6 +205,7 @@ needs! {
     read_returns_only_a_chosen_value: Bug::ReadSkipsVotes;
     proposal_without_a_majority_is_unknown: Bug::DefeatMeansNotApplied;
     repeated_round_applies_once: Bug::RetryIgnoresHistory;
+    leaving_proposer_learns_its_outcome: Bug::LayoutChangesBetweenRounds;
     rolled_back_owner_abstains: Bug::UnsyncedOwnerVotes;
     expired_value_does_not_return_on_a_slower_clock: Bug::ReadHidesExpired;
     version_rises_across_gc: Bug::VersionOmitsEpoch;
