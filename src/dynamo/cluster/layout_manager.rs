@@ -48,6 +48,9 @@ const FETCH_TIMEOUT: Duration = Duration::from_millis(500);
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 /// Number of new partitions whose GC state is reset at once.
 const CONCURRENT_PARTITIONS: usize = 128;
+/// The rest after a record of finished transfers, as a multiple of the time that it took to publish, and its limit.
+const RECORD_REST_FACTOR: u32 = 40;
+const MAX_RECORD_REST: Duration = Duration::from_millis(200);
 
 /// This node's layout progress and the newest layout version it has accepted. Guarded by the progress lock,
 /// `Inner::progress`.
@@ -723,7 +726,7 @@ impl LayoutManager {
         if pairs.is_empty() {
             return Ok(true);
         }
-        let _progress = self.inner.progress.lock().await;
+        let progress = self.inner.progress.lock().await;
         if self.newest().is_none_or(|newest| newest.version() != layout) {
             return Ok(false);
         }
@@ -734,11 +737,21 @@ impl LayoutManager {
         };
         self.inner.replica.persist_meta(pairs.iter().map(entry).collect()).await?;
 
+        let clock = &self.inner.env.clock;
+        let began = clock.now();
         self.update_snapshot(|snapshot| {
             let mut merged = (*snapshot.merged).clone();
             pairs.iter().for_each(|(partition, source)| merged.record(*partition, *source, layout));
             (None, None, Some(merged))
         });
+        drop(progress);
+
+        // Each new snapshot makes this node and its watchers examine every partition. A store in memory has no flush that
+        // would group the transfers, so without a rest that work would exceed the copying.
+        let rest = (clock.now().since(began) * RECORD_REST_FACTOR).min(MAX_RECORD_REST);
+        if !rest.is_zero() {
+            clock.sleep(rest).await;
+        }
         Ok(true)
     }
 

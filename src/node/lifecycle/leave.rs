@@ -89,7 +89,8 @@ pub(super) async fn leave_fleet(
         return Ok(());
     }
 
-    let cause = obstacle.unwrap_or_else(|| "a layout change has not finished; see `quorate layout show`".to_owned());
+    let cause =
+        obstacle.unwrap_or_else(|| "a layout change has not finished; the members' logs show its progress".to_owned());
     Err(HandOverError { timed_out_after: has_left.is_err().then_some(timeout), cause })
 }
 
