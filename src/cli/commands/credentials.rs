@@ -17,7 +17,7 @@ Writes these files, and keeps any that exist. To add a node, add its name to the
   secret, tokens, ca.crt     for every node
   NODE.crt, NODE.key         for that node; valid for a year
   ops.token                  for operators: all data, and the admin API
-  app.token                  for applications: all data
+  app.token                  for applications: read, write, purge and delete any bucket
   monitor.token              for Prometheus: status and metrics
   ca.key                     signs certificates; keep it off the nodes
 

@@ -8,7 +8,7 @@ use crate::cli::config;
 use crate::cli::support::args::ConnectionArgs;
 
 pub(in crate::cli) const BUCKET: &str = "\
-A bucket that nobody has created uses the cluster's defaults, unless cluster.auto_create_buckets is false.
+A bucket without settings uses the cluster's defaults, unless cluster.auto_create_buckets is false.
 Any node can change any bucket. A change returns once it is committed and all live members have applied it.
 
 Examples:
