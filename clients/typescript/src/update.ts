@@ -41,7 +41,8 @@ export async function update<T>(
 
 /** Returns the value that has superseded an update. */
 async function readWinner<T>(core: Core<T>, key: Key, given: UpdateOptions, settings: Settings): Promise<T> {
-  const message = `the update of ${String(key)} was superseded, and the key is deleted, has expired or could not be read`;
+  const message =
+    `the update of ${String(key)} was superseded, and the key is deleted, has expired or could not be read`;
   const { siblings } = await read(core, key, given, settings).catch((cause: unknown) => {
     // That error would say that nothing was applied, although an earlier attempt of the put may have been.
     throw cause instanceof RequestError ? new SupersededError(message, { cause }) : cause;
