@@ -5,6 +5,7 @@
 //! flush, and no layout can arrive between deleting stale data and storing the history that required the deletion.
 //!
 //! The manager reacts to new layouts, trackers and finished transfers, and also polls four times a second.
+//! `layout_exchange` fetches layouts from peers, and `layout_adoption` stores them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,9 +15,9 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use tokio::sync::watch;
-use tracing::{debug, error, info, warn};
+use tracing::{error, info};
 
-use super::checkpoints::{Checkpoint, checkpoint_key, load_checkpoints};
+use super::checkpoints::{checkpoint_key, load_checkpoints};
 use super::confirmations::ConfirmationState;
 use super::enrolment::Enrolment;
 use super::fences::{FenceTable, WriteFences};
@@ -25,29 +26,19 @@ use super::layout_snapshot::LayoutSnapshot;
 use super::transfer_activity::TransferActivity;
 use super::{DirectoryContents, JoinState};
 use crate::dynamo::peers::Peers;
-use crate::dynamo::replica::{BucketFn, Replica, ReplicaError, remove_old_copies};
-use crate::platform::env::join::join_all;
+use crate::dynamo::replica::{Replica, ReplicaError};
 use crate::platform::env::{Bug, Env};
 use crate::platform::metrics::Metrics;
 use crate::platform::storage::{Keyspace, Storage, meta_keys};
-use crate::platform::transport::messages::layouts::{Layouts, LayoutsReply, WireTracker};
-use crate::platform::transport::{Hello, RpcError};
 use crate::protocol::paxos::Proposals;
-use crate::protocol::ring::fleet::is_foreign_removal;
-use crate::protocol::ring::sync::{FinishedTransfers, must_clear_partition, placements};
+use crate::protocol::ring::sync::FinishedTransfers;
 use crate::protocol::ring::trackers::{OwnTracker, TrackerUpdate};
-use crate::protocol::ring::{Chain, ChainError, Layout, Tracker, Trackers};
+use crate::protocol::ring::{Chain, Layout, Tracker, Trackers};
 use crate::protocol::types::sync::Mutex;
-use crate::protocol::types::{Bucket, Mono, PartitionId, StoreId};
+use crate::protocol::types::{Mono, PartitionId, StoreId};
 
 /// Interval at which layout progress is checked in the absence of events.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Timeout for fetching layouts from a peer.
-const FETCH_TIMEOUT: Duration = Duration::from_millis(500);
-/// Retention time of the record of the last fetch from each peer.
-const FORGET_AFTER: Duration = Duration::from_secs(60);
-/// Number of new partitions whose GC state is reset at once.
-const CONCURRENT_PARTITIONS: usize = 128;
 /// The rest after a record of finished transfers, as a multiple of the time that it took to publish, and its limit.
 const RECORD_REST_FACTOR: u32 = 40;
 const MAX_RECORD_REST: Duration = Duration::from_millis(200);
@@ -96,21 +87,7 @@ pub(super) struct Inner {
     history_observer: OnceLock<HistoryObserver>,
     guest_region: OnceLock<Arc<str>>,
     /// Time of the last layout fetch from each peer. The lock allows one fetch at a time.
-    last_fetch: tokio::sync::Mutex<BTreeMap<StoreId, Mono>>,
-}
-
-/// Error from fetching or adopting a peer's layout history.
-#[derive(Debug, thiserror::Error)]
-pub enum AdoptChainError {
-    /// The history does not extend the local one.
-    #[error(transparent)]
-    Chain(#[from] ChainError),
-    /// The history could not be flushed.
-    #[error("cannot store the layout history: {0}")]
-    Fault(#[from] ReplicaError),
-    /// The peer did not return its history.
-    #[error("{0}")]
-    Unheard(String),
+    pub(super) last_fetch: tokio::sync::Mutex<BTreeMap<StoreId, Mono>>,
 }
 
 /// Reads the stored layout history. Returns `None` if the store has never joined a cluster.
@@ -425,24 +402,6 @@ impl LayoutManager {
         }
     }
 
-    async fn fetch_newer_layouts(self) {
-        let mut ahead = self.inner.peers.ahead();
-        loop {
-            let reported = *ahead.borrow_and_update();
-            if let Some(other) = reported
-                && self.newest().is_some_and(|newest| newest.version() < other.head)
-                && let Err(reason) = self.catch_up(other.store, other.head).await
-            {
-                warn!(store = %other.store, head = other.head, why = %reason, "failed to fetch a newer layout; retrying");
-                if self.is_fleet() {
-                    // The peer may be on another branch, whose versions this node will never reach.
-                    self.inner.peers.forget_newer_layout();
-                }
-            }
-            let _ = self.inner.env.timeout(POLL_INTERVAL, ahead.changed()).await;
-        }
-    }
-
     /// Takes every step now allowed: ack a layout, report it synced, confirm it, `sync_ack` it, or drop older layouts.
     async fn advance_layout_change(&self) -> Result<(), ReplicaError> {
         let inner = &self.inner;
@@ -507,135 +466,6 @@ impl LayoutManager {
         // A member of a fleet stops in any case, so waiting would also risk its other data.
         let has_missed_purge = || newest.fleet().is_none() && replica.isolated_writes().has_missed_purge();
         leaves && waits && (replica.hints().quorum_counted() > 0 || has_missed_purge())
-    }
-
-    /// Adopts a layout history that extends the local one. The caller holds the progress lock.
-    ///
-    /// Newly assigned partitions get new ownership IDs and their stale data is deleted before the history is flushed,
-    /// so a crash in between repeats the work. Data that this node owns according to its local history is kept, even if
-    /// that history is outdated.
-    async fn adopt_chain(&self, snapshot: &LayoutSnapshot, chain: Chain) -> Result<(), ReplicaError> {
-        let inner = &self.inner;
-        let version = chain.newest().version();
-        let is_newer = version > snapshot.newest().version();
-        let member = chain.newest().member_by_store(inner.me).is_some();
-        if member && has_missed_transfers(snapshot, &chain) {
-            error!("data directory rollback detected: this node lacks data that it copied for a completed layout");
-            inner.replica.recovery().roll_back().await?;
-        }
-
-        let fresh: BTreeSet<PartitionId> = if is_newer {
-            let classes = placements(chain.live());
-            let given = |partition: &PartitionId| {
-                classes.iter().any(|bucket| is_newly_assigned(snapshot, &chain, *partition, bucket.as_ref()))
-            };
-            chain.newest().grid().partitions().filter(given).collect()
-        } else {
-            BTreeSet::new()
-        };
-
-        let mut obsolete = Vec::new();
-        if !fresh.is_empty() || chain.live_from() != snapshot.chain.live_from() {
-            // Discard checkpoints of completed layouts and of partitions about to be cleared.
-            let is_past = |point: &Checkpoint| point.layout <= chain.live_from() || fresh.contains(&point.partition);
-            for prefix in [meta_keys::FINISHED_TRANSFERS, meta_keys::TRANSFER_POSITIONS] {
-                let points = load_checkpoints(&**inner.replica.storage(), prefix)?;
-                obsolete.extend(points.into_iter().filter(is_past).map(|point| point.key));
-            }
-        }
-        inner.replica.upkeep().delete_meta(obsolete).await?;
-
-        if is_newer {
-            inner.replica.gc().close_rounds(version).await?;
-        }
-        if !fresh.is_empty() {
-            prepare_partitions(&inner.replica, snapshot, &chain, &fresh).await?;
-        }
-
-        // This also flushes the changes to all those partitions.
-        inner.replica.persist_meta(vec![(Bytes::from_static(meta_keys::LAYOUT_CHAIN), chain.encode())]).await?;
-        let hash = chain.newest().hash();
-        if is_newer {
-            info!(version, members = chain.newest().members().len(), %hash, "adopted a newer layout");
-        }
-
-        self.update_snapshot(|snapshot| {
-            let mut trackers = (*snapshot.trackers).clone();
-            let mut merged = (*snapshot.merged).clone();
-            trackers.prune(&chain);
-            merged.prune(&chain, &fresh);
-            (Some(chain), Some(trackers), Some(merged))
-        });
-        if !member && !self.snapshot().is_some_and(|current| current.is_guest()) {
-            self.refuse_as_removed(version);
-        }
-        Ok(())
-    }
-
-    /// Stops serving because the data directory predates changes in which this node took part. They cannot be replayed,
-    /// so the node must rejoin with an empty directory.
-    fn refuse_as_outdated(&self, newest: u64, live_from: u64) {
-        self.refuse_to_serve(format!(
-            "this node's data directory is outdated: its newest layout is {newest}, and the cluster has dropped \
-             all layouts before {live_from}. Stop the node, move the directory away and start it with an empty \
-             one; it then rejoins under the same name and gets its data from the other replicas"
-        ));
-    }
-
-    fn refuse_as_removed(&self, version: u64) {
-        let reason = format!("this node was removed from the cluster in layout {version} or earlier");
-        if self.is_fleet() {
-            // The node has left, or warns of the reason when it rejoins.
-            return self.set_join_state(JoinState::Refused(reason));
-        }
-        self.refuse_to_serve(format!("{reason}; stop it. To rejoin as a new node, start it with an empty directory"));
-    }
-
-    fn refuse_to_serve(&self, reason: String) {
-        if !matches!(self.join_state(), JoinState::Refused(_)) {
-            warn!(why = reason, "this node refuses to serve requests");
-        }
-        self.set_join_state(JoinState::Refused(reason));
-    }
-
-    /// Merges a peer's layout history into the local one. Returns whether anything changed.
-    pub(crate) async fn merge_chain(&self, other: &Chain) -> Result<bool, AdoptChainError> {
-        let _progress = self.inner.progress.lock().await;
-        let Some(snapshot) = self.snapshot() else { return Ok(false) };
-        if is_foreign_removal(snapshot.view(), other) && !self.inner.env.buggify.injects(Bug::AdoptForeignRemoval) {
-            return Err(ChainError::Fork { version: other.newest().version() }.into());
-        }
-
-        let mut chain = (*snapshot.chain).clone();
-        match chain.merge(other) {
-            Ok(false) => Ok(false),
-            Ok(true) => {
-                self.adopt_chain(&snapshot, chain).await?;
-                Ok(true)
-            }
-            Err(error) => {
-                if matches!(error, ChainError::Fork { .. }) {
-                    error!(bad = %error, "rejected a conflicting layout history; find out which nodes have the wrong \
-                        layouts before making any other change");
-                }
-
-                let ours = other.newest().cluster() == snapshot.newest().cluster();
-                let gap = matches!(error, ChainError::Gap { .. }) && other.live_from() > snapshot.newest().version();
-                if ours && other.removed_stores().contains(&self.inner.me) {
-                    self.refuse_as_removed(other.newest().version());
-                } else if ours && gap && (snapshot.is_guest() || was_bystander(&snapshot, other)) {
-                    info!(
-                        from = snapshot.newest().version(),
-                        "catching up with layouts that moved none of this node's data"
-                    );
-                    self.adopt_chain(&snapshot, other.clone()).await?;
-                    return Ok(true);
-                } else if ours && gap {
-                    self.refuse_as_outdated(snapshot.newest().version(), other.live_from());
-                }
-                Err(error.into())
-            }
-        }
     }
 
     /// Merges received trackers. If this node's own is ahead of the local copy, the data directory was rolled back and
@@ -755,144 +585,8 @@ impl LayoutManager {
         Ok(true)
     }
 
-    /// Returns the layouts and trackers to send to a node whose newest layout is `since`.
-    #[must_use]
-    pub(crate) fn layouts_since(&self, since: u64) -> LayoutsReply {
-        let Some(snapshot) = self.snapshot() else { return LayoutsReply::default() };
-        let trackers =
-            snapshot.trackers.iter().map(|(store, tracker)| WireTracker::new(store, tracker.encode())).collect();
-        LayoutsReply { chain: Some(snapshot.chain.since(since.max(1)).encode()), trackers }
-    }
-
-    /// Fetches and adopts a member's layouts, one fetch at a time. Skips the fetch if `head` is already known or a
-    /// concurrent call has just queried that member.
-    pub async fn catch_up(&self, from: StoreId, head: u64) -> Result<(), AdoptChainError> {
-        let since = self.inner.env.clock.now();
-        let mut last_fetch = self.inner.last_fetch.lock().await;
-        let newest = self.newest_version();
-        if newest >= head && head > 0 || last_fetch.get(&from).is_some_and(|at| *at >= since) {
-            return Ok(());
-        }
-
-        last_fetch.retain(|_, at| since.since(*at) < FORGET_AFTER);
-        last_fetch.insert(from, self.inner.env.clock.now());
-        self.inner.metrics.layout.catch_ups.inc();
-
-        let peers = &self.inner.peers;
-        let request = Layouts { since: newest };
-        let answer = match peers.address_of_unknown_member(from) {
-            Some(address) => peers.call_address(&address, Some(from), &request, FETCH_TIMEOUT).await,
-            None => peers.call_for_answer(from, &request, FETCH_TIMEOUT).await,
-        };
-        let reply = answer.map_err(RpcError::from).and_then(|answer| answer.reply);
-        self.apply_layouts_reply(&reply.map_err(|error| AdoptChainError::Unheard(error.detail()))?).await
-    }
-
-    /// Tries to fetch the sender's layouts if they are newer. Call before validating its request.
-    pub(crate) async fn catch_up_with_sender(&self, from: &Hello, head: u64) {
-        let behind = self.borrow_snapshot().as_ref().is_some_and(|snapshot| {
-            snapshot.newest().version() < head
-                && from.cluster.is_none_or(|cluster| cluster == snapshot.newest().handshake_id())
-        });
-        if behind && let Err(reason) = Box::pin(self.catch_up(from.store, head)).await {
-            debug!(name = from.name, head, why = %reason, "failed to fetch newer layouts from the sender of a request");
-        }
-    }
-
-    /// Merges the layout history and trackers in a peer's reply.
-    async fn apply_layouts_reply(&self, reply: &LayoutsReply) -> Result<(), AdoptChainError> {
-        let readable = |reported: &WireTracker| {
-            Some((StoreId::from_slice(&reported.store)?, Tracker::decode(&reported.tracker).ok()?))
-        };
-        let reported: Vec<(StoreId, Tracker)> = reply.trackers.iter().filter_map(readable).collect();
-        // Check this node's own tracker first, so that a rollback is detected before it votes under the new layouts.
-        self.merge_trackers(reported.iter().filter(|(store, _)| *store == self.inner.me).cloned()).await;
-        if let Some(chain) = &reply.chain {
-            self.merge_chain(&Chain::decode(chain)?).await?;
-        }
-        self.merge_trackers(reported).await;
-        Ok(())
-    }
-
     /// Encodes the fence as a metadata key and value.
     pub(super) fn sync_ack_fence_entry(version: u64) -> (Bytes, Bytes) {
         (Bytes::from_static(meta_keys::SYNC_ACK_FENCE), Bytes::copy_from_slice(&version.to_be_bytes()))
     }
-}
-
-/// Gives the partitions that `chain` newly assigns to this node new ownership IDs, and removes their old copies and GC
-/// rounds. The caller must flush afterwards.
-async fn prepare_partitions(
-    replica: &Replica,
-    snapshot: &LayoutSnapshot,
-    chain: &Chain,
-    partitions: &BTreeSet<PartitionId>,
-) -> Result<(), ReplicaError> {
-    replica.upkeep().renew_ownership_ids(partitions.iter().copied().collect()).await?;
-    let histories = Arc::new((snapshot.clone(), chain.clone()));
-    let with_filter = |&partition: &PartitionId| {
-        let histories = Arc::clone(&histories);
-        let is_rolled_back = replica.health().is_rolled_back(partition);
-        let is_old: BucketFn<bool> = Arc::new(move |bucket| {
-            let (previous, next) = &*histories;
-            is_newly_assigned(previous, next, partition, Some(bucket))
-                && (is_rolled_back || !may_have_only_copy(next.newest(), bucket))
-                && !majority_of_owners_removed(previous, next, partition, bucket)
-        });
-        (partition, is_old)
-    };
-    remove_old_copies(replica, partitions.iter().map(with_filter).collect()).await?;
-
-    let classes = placements(snapshot.chain.live());
-    let was_unowned = |at: &PartitionId| classes.iter().all(|bucket| snapshot.view().may_delete(*at, bucket.as_ref()));
-    let unowned: Vec<PartitionId> = partitions.iter().copied().filter(was_unowned).collect();
-    for chunk in unowned.chunks(CONCURRENT_PARTITIONS) {
-        let prepared = join_all(chunk.iter().map(|at| replica.gc().begin_ownership(*at, chain.newest().version())));
-        prepared.await.into_iter().collect::<Result<(), _>>()?;
-    }
-    Ok(())
-}
-
-/// Returns whether the cluster has completed a layout, unknown to this node, that waited for it to copy data.
-fn has_missed_transfers(snapshot: &LayoutSnapshot, chain: &Chain) -> bool {
-    chain.live_from() > snapshot.newest().version()
-        && snapshot.view().has_missed_transfers(&snapshot.merged, &chain.live()[0])
-}
-
-/// Returns whether this node may adopt `later` without the layouts in between, because it had no part in them.
-fn was_bystander(snapshot: &LayoutSnapshot, later: &Chain) -> bool {
-    let is_member = later.newest().member_by_store(snapshot.me).is_some();
-    let has_lost_layouts = snapshot.view().own().ack > snapshot.newest().version();
-    is_member && !has_lost_layouts && !has_missed_transfers(snapshot, later)
-}
-
-/// Returns whether `chain` assigns this node a partition that it did not own before, in either `chain` or the local
-/// history.
-fn is_newly_assigned(
-    snapshot: &LayoutSnapshot,
-    chain: &Chain,
-    partition: PartitionId,
-    bucket: Option<&Bucket>,
-) -> bool {
-    must_clear_partition(chain, snapshot.newest().version(), snapshot.me, partition, bucket)
-        && !snapshot.live_replicas(partition, bucket).any(|set| set.contains(snapshot.me))
-}
-
-/// Returns whether a former owner may have writes to the bucket that no transfer has copied. A bucket change can pass
-/// over an owner that is cut off. Keeping its copy resurrects nothing, because GC waits for former owners.
-fn may_have_only_copy(layout: &Layout, bucket: &Bucket) -> bool {
-    layout.spec().buckets.contains_key(bucket)
-}
-
-/// Returns whether a majority of the partition's owners in some live layout were permanently removed. An operator has
-/// then accepted data loss. A former owner's copy may be the last one, so it must not be deleted.
-fn majority_of_owners_removed(
-    snapshot: &LayoutSnapshot,
-    chain: &Chain,
-    partition: PartitionId,
-    bucket: &Bucket,
-) -> bool {
-    snapshot.live_replicas(partition, Some(bucket)).any(|set| {
-        2 * set.stores().filter(|owner| chain.removed_stores().contains(owner)).count() > set.stores().count()
-    })
 }

@@ -29,6 +29,8 @@ mod in_flight;
 mod join_wait;
 mod joiner_space;
 mod joiners;
+mod layout_adoption;
+mod layout_exchange;
 mod layout_manager;
 mod layout_snapshot;
 mod member_watch;
