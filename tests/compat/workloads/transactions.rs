@@ -10,6 +10,7 @@ use serde_json::json;
 use super::pairs;
 use crate::format_3_data::pages_created;
 use crate::support::server::Server;
+use crate::support::wait::until;
 use crate::{api_request, connect_redis, request, run_cli, send_for_json};
 
 /// Enough keys that every node is almost certainly the first owner of one.
@@ -72,7 +73,8 @@ impl Transactions {
         let added = elements[length - ELEMENTS_PER_UPDATE..].join(" ");
         redis.expect(&[(&format!("RPUSH paged {added}"), &length.to_string())]).await;
         redis.expect(&[(&format!("XADD stream {}-0 job 1", self.updates), &format!("{}-0", self.updates))]).await;
-        assert!(count_pages(running).await > pages_before, "the list has no new page");
+        // A writer that finds the key locked, or whose flush fails, leaves the flush to the sweeper.
+        until("the list has a new page", async || count_pages(running).await > pages_before).await;
 
         let mut redis = connect_redis(reader).await;
         redis.expect(&[("LRANGE paged 0 -1", &format!("[{}]", elements.join(", ")))]).await;
