@@ -1,10 +1,18 @@
 //! Transactions over HTTP, on three real nodes.
 
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quorate::kv::KvWrapper;
+use quorate::platform::env::BoxFuture;
+use quorate::transactions::{TransactionAnswer, TransactionRequest};
+use quorate::{Error, Kv, MockKv};
 use serde_json::{Value, json};
 
 use crate::buckets::Cluster;
 use crate::linearizable::linearizable_cluster;
-use crate::raw_http::Response;
+use crate::lists::listen;
+use crate::raw_http::{self, Response};
 
 async fn send(cluster: &Cluster, node: usize, headers: &[(&str, &str)], body: &Value) -> Response {
     cluster.send(node, "POST", "/v1/buckets/b/transaction?timeout=20s", headers, body.to_string().as_bytes()).await
@@ -89,4 +97,30 @@ async fn null_is_no_amount_and_otherwise_means_absent() {
         let refused = cluster.send(0, method, path, &[], body.as_bytes()).await;
         assert!(refused.status == 400 && refused.json()["detail"].to_string().contains("not null"), "{body}");
     }
+}
+
+/// A store that records the timeout of each transaction.
+#[derive(Default)]
+struct Timeouts(MockKv, Mutex<Vec<Duration>>);
+
+impl KvWrapper for Timeouts {
+    fn wrapped(&self) -> &(impl Kv + ?Sized) {
+        &self.0
+    }
+
+    fn wrap_transact(&self, request: TransactionRequest) -> BoxFuture<'_, Result<TransactionAnswer, Error>> {
+        self.1.lock().unwrap().push(request.timeout);
+        self.0.transact(request)
+    }
+}
+
+#[tokio::test]
+async fn transaction_gets_five_seconds_unless_it_names_a_timeout() {
+    let kv = Arc::new(Timeouts::default());
+    let address = listen(kv.clone()).await;
+    for query in ["", "?timeout=2s"] {
+        let path = format!("/v1/buckets/b/transaction{query}");
+        raw_http::send(address, "POST", &path, &[], br#"{"ops": [{"op": "increment", "key": "k"}]}"#).await;
+    }
+    assert_eq!(*kv.1.lock().unwrap(), [5, 2].map(Duration::from_secs));
 }

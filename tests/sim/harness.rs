@@ -15,6 +15,7 @@ use quorate::protocol::types::{Bucket, Key, ObjectId};
 use quorate::sim::cluster::{Cluster, NodeWrappers, Setup};
 use quorate::sim::net::CrashKind;
 use quorate::sim::time::{self, SimTime};
+use quorate::transactions::TransactionRequest;
 
 use crate::intercept::intercepting;
 
@@ -22,6 +23,13 @@ pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
 pub(crate) fn sim<T, F: Future<Output = T>>(seed: u64, body: impl FnOnce(SimTime) -> F) -> T {
     time::run(seed, body).unwrap()
+}
+
+/// Returns an empty transaction whose timeout is short enough for faults to end it halfway.
+pub(crate) fn short_transaction(bucket: Bucket) -> TransactionRequest {
+    let mut request = TransactionRequest::new(bucket);
+    request.timeout = SECOND;
+    request
 }
 
 pub(crate) fn id(key: &str) -> ObjectId {

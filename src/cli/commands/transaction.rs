@@ -20,6 +20,7 @@ Examples:
   quorate transaction users - < sign-up.json"#;
 
 #[derive(Args, Debug)]
+#[command(mut_arg("timeout", |arg| arg.default_value("5s")))]
 pub(super) struct TransactionArgs {
     /// The bucket, which must have mode=linearizable.
     bucket: String,

@@ -259,8 +259,8 @@ impl<C> BucketHandle<C> {
         self.with(Overrides { one_round_trip: true, ..self.overrides })
     }
 
-    /// Returns a handle that allows `timeout` for each request, instead of one second. It also limits the wait for
-    /// another caller's lease in [`get_or_load`](Self::get_or_load), which is otherwise a minute.
+    /// Returns a handle that allows `timeout` for each request, instead of one second, or five for a transaction. It also
+    /// limits the wait for another caller's lease in [`get_or_load`](Self::get_or_load), which is otherwise a minute.
     #[must_use]
     pub fn timeout(&self, timeout: Duration) -> Self {
         self.with(Overrides { timeout: Some(timeout), ..self.overrides })

@@ -86,12 +86,14 @@ impl<C> BucketHandle<C> {
         if reads.is_empty() && writes.is_empty() {
             return Ok(true);
         }
-        let options = self.overrides.write(self.write_defaults().await?);
+        // A commit needs none of the defaults, but it does need the preparation of a write.
+        self.write_defaults().await?;
+        let empty = TransactionRequest::new(self.bucket.clone());
         let request = TransactionRequest {
             conditions: reads.into_iter().map(|(key, read)| (key, Versioned::unchanged(read.as_ref()))).collect(),
             operations: writes.into_iter().collect(),
-            timeout: options.timeout,
-            ..TransactionRequest::new(self.bucket.clone())
+            timeout: self.overrides.timeout.unwrap_or(empty.timeout),
+            ..empty
         };
         match self.kv.transact(request).await {
             Err(error) if error.failed_condition().is_some() && error.outcome == Outcome::NotApplied => Ok(false),

@@ -14,6 +14,9 @@ use crate::protocol::types::{Bucket, Key, ObjectId, Trace, Wall};
 /// Maximum number of the operations of a request, and of its conditions.
 pub(crate) const MAX_OPERATIONS: usize = 1024;
 
+/// A transaction's default timeout, as a multiple of a write's. It has up to five steps in series, each like a write.
+pub(crate) const TIMEOUT_FACTOR: u32 = 5;
+
 /// Conditions and operations on the keys of one linearizable bucket, for [`Kv::transact`](super::Kv::transact).
 ///
 /// If all conditions hold, the operations run in order at one instant. Otherwise none runs, and
@@ -127,12 +130,12 @@ impl TransactionRequest {
         Ok(())
     }
 
-    /// Creates an empty transaction with the default timeout.
+    /// Creates an empty transaction with a timeout of five seconds.
     #[must_use]
     pub fn new(bucket: Bucket) -> Self {
         let conditions = Vec::new();
         let operations = Vec::new();
-        let timeout = WriteOptions::default().timeout;
+        let timeout = WriteOptions::default().timeout * TIMEOUT_FACTOR;
         Self {
             bucket,
             conditions,

@@ -15,7 +15,7 @@ pub(super) async fn transaction(call: Call<'_>) -> Result<Reply, Problem> {
     if is_conditional(&parts.headers) {
         return Err(Problem::bad_parameter("a transaction takes no conditional header; add to its conditions"));
     }
-    let options = query.batch_options(&api.limits_of(&bucket))?;
+    let options = query.batch_options(&api.limits_of(&bucket).for_transaction())?;
     let idempotency_key = idempotency_key(&parts.headers)?;
     let retry_age = retry_age(&parts.headers)?;
 

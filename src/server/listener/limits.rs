@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::kv::admin::BucketRules;
+use crate::kv::transaction;
 use crate::node::Node;
 use crate::protocol::quorum::Level;
 use crate::protocol::types::Bucket;
@@ -50,6 +51,11 @@ impl RequestLimits {
             None | Some(Duration::ZERO) => limits,
             Some(load_timeout) => Self { r: Level::One, timeout: self.timeout + load_timeout, ..limits },
         }
+    }
+
+    /// Returns the defaults of a transaction.
+    pub(crate) fn for_transaction(self) -> Self {
+        Self { timeout: (self.timeout * transaction::TIMEOUT_FACTOR).min(Self::MAX_TIMEOUT), ..self }
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod clients;
 mod clock_steps;
+mod distant;
 mod routine;
 
 use quorate::Level;

@@ -3,7 +3,6 @@
 use futures_util::future::join_all;
 use quorate::sim::Batcher;
 use quorate::sim::time::SimClock;
-use quorate::transactions::TransactionRequest;
 
 use super::clients::{self, Consistency, KEYS, Route};
 use super::coverage::Event;
@@ -11,7 +10,7 @@ use super::history::Write;
 use super::items::{MAX_ITEMS, document};
 use super::plan::{Feature, Kind};
 use super::run::BucketRun;
-use crate::harness::SECOND;
+use crate::harness::{SECOND, short_transaction};
 use crate::sweep::{pick, up_to};
 
 const BATCH_ITEMS: usize = 12;
@@ -62,7 +61,7 @@ async fn transact(bucket: &BucketRun<'_>) {
     if call.kind != Kind::Linearizable || puts.iter().any(|(_, item)| *item == MAX_ITEMS) {
         return;
     }
-    let mut request = TransactionRequest::new(plan.name.clone());
+    let mut request = short_transaction(plan.name.clone());
     for (key, item) in puts {
         history.borrow_mut().key(key).writes.push(Write::quorum_put(call));
         request = request.put(bucket.id(key).key, document(item));

@@ -12,6 +12,8 @@ mod whole;
 use quorate::transactions::{KeyResult, TransactionRequest};
 use quorate::{Bucket, Error, Key, Kv};
 
+use crate::harness::short_transaction;
+
 const BUCKET: &str = "bank";
 const ACCOUNTS: u64 = 4;
 
@@ -20,7 +22,7 @@ fn key(name: &str) -> Key {
 }
 
 fn request() -> TransactionRequest {
-    TransactionRequest::new(Bucket::new(BUCKET).unwrap())
+    short_transaction(Bucket::new(BUCKET).unwrap())
 }
 
 fn account(index: u64) -> Key {

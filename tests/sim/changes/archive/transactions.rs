@@ -14,7 +14,7 @@ use serde_json::json;
 use super::{FOREVER, INTERVAL, follower, restore};
 use crate::changes::rules::setup;
 use crate::changes::{BUCKET, bucket, id};
-use crate::harness::{SECOND, sim};
+use crate::harness::{SECOND, short_transaction, sim};
 use crate::world::{World, is_message, needs};
 
 fn add(request: TransactionRequest, account: u64, amount: i64) -> TransactionRequest {
@@ -26,7 +26,7 @@ pub(super) fn transfer(entropy: &Entropy, accounts: Range<u64>) -> TransactionRe
     let from = entropy.below(count);
     let to = (from + 1 + entropy.below(count - 1)) % count;
     let amount = 1 + entropy.below(1_000_000) as i64;
-    add(add(TransactionRequest::new(bucket()), accounts.start + from, -amount), accounts.start + to, amount)
+    add(add(short_transaction(bucket()), accounts.start + from, -amount), accounts.start + to, amount)
 }
 
 /// Returns the number of accounts.
@@ -100,7 +100,7 @@ async fn committed_transaction_keeps_some_locks(time: SimTime, bug: Option<Bug>)
     let archive = MemoryArchive::new(bucket());
     follow(&world, &archive, INTERVAL).await;
 
-    let request = (101..200).fold(add(TransactionRequest::new(bucket()), 100, -99), |all, next| add(all, next, 1));
+    let request = (101..200).fold(add(short_transaction(bucket()), 100, -99), |all, next| add(all, next, 1));
     let kv = world.cluster.kv(0).unwrap();
     let first_release = async {
         while world.read_at(1, id("account100"), Level::One).await.unwrap().is_empty() {
