@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use thiserror::Error;
 
+use super::movers::KnownMovers;
 use super::trailer::Trailer;
 use super::{BucketKind, Grid, InvalidGrid, Release, codec};
 use crate::protocol::index::OrderBy;
@@ -209,6 +210,7 @@ pub struct Layout {
     /// Digests by which the rules compare layouts cheaply: of the owner lists, and of the buckets' replica counts.
     pub(super) owners_digest: [u8; 32],
     pub(super) counts_digest: [u8; 32],
+    pub(super) known_movers: KnownMovers,
 }
 
 impl PartialEq for Layout {
@@ -258,7 +260,16 @@ impl Layout {
         let owners_digest = codec::digest_owners(&spec);
         let counts_digest = codec::digest_replica_counts(&spec);
         let trailer = trailer.map(Arc::new);
-        Ok(Self { spec: Arc::new(spec), trailer, grid, hash, by_store: by_store.into(), owners_digest, counts_digest })
+        Ok(Self {
+            spec: Arc::new(spec),
+            trailer,
+            grid,
+            hash,
+            by_store: by_store.into(),
+            owners_digest,
+            counts_digest,
+            known_movers: KnownMovers::default(),
+        })
     }
 
     pub(super) fn with_new_trailer(&self, trailer: Trailer) -> Result<Self, LayoutError> {

@@ -3,13 +3,15 @@
 //! A *gainer* must fetch a partition, and a *departer* stops owning one. A gainer's *sources* are normally the departers,
 //! whose acks it takes over, so that each write stays on as many replicas as before. All other members are *bystanders*.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::change::has_same_placement;
 use super::live::{LayoutReplicaSet, replicas_of, settings_of};
 use super::sync::{must_resync, placements};
 use crate::protocol::ring::settings::exclusion::has_nothing_to_move;
-use crate::protocol::ring::{Chain, ChainView, Layout};
+use crate::protocol::ring::{Chain, ChainView, Layout, LayoutHash};
+use crate::protocol::types::sync::Mutex;
 use crate::protocol::types::{Bucket, PartitionId, StoreId};
 
 /// The members that a change waits for.
@@ -19,6 +21,14 @@ pub(crate) struct Movers {
     /// The gainers, departers, sources and leaving members.
     pub(crate) all: BTreeSet<StoreId>,
 }
+
+/// The movers to one layout, by the older layout and the members that have been removed since.
+///
+/// Finding them examines every partition, and several tasks ask for them at each step of a change.
+#[derive(Clone, Default)]
+pub(in crate::protocol::ring) struct KnownMovers(Arc<Mutex<BTreeMap<MoversKey, Movers>>>);
+
+type MoversKey = (LayoutHash, Vec<StoreId>);
 
 impl Movers {
     /// Returns the movers from `older` to `newer`. No data is copied from a `removed` store.
@@ -35,6 +45,15 @@ impl Movers {
             return;
         }
 
+        let key = (older.hash(), newer.stores().filter(|store| removed.contains(store)).collect());
+        let mut known = newer.known_movers.0.lock();
+        let found = known.entry(key).or_insert_with(|| Self::find(older, newer, removed));
+        self.gainers.extend(&found.gainers);
+        self.all.extend(&found.all);
+    }
+
+    fn find(older: &Layout, newer: &Layout, removed: &BTreeSet<StoreId>) -> Self {
+        let mut movers = Self::default();
         let is_usable = |store| !removed.contains(&store) && newer.has_store(store);
         for bucket in stored_placements(&[older.clone(), newer.clone()]) {
             let bucket = bucket.as_ref();
@@ -48,15 +67,16 @@ impl Movers {
 
                 let before = replicas_of(older, partition, bucket);
                 let after = replicas_of(newer, partition, bucket);
-                self.all.extend(before.stores().filter(|store| !after.contains(*store)));
+                movers.all.extend(before.stores().filter(|store| !after.contains(*store)));
                 for owner in after.stores() {
                     let Some(sources) = sources_of(&before, &after, owner, is_usable) else { continue };
-                    self.gainers.insert(owner);
-                    self.all.insert(owner);
-                    self.all.extend(sources);
+                    movers.gainers.insert(owner);
+                    movers.all.insert(owner);
+                    movers.all.extend(sources);
                 }
             }
         }
+        movers
     }
 }
 
@@ -163,5 +183,31 @@ impl ChainView<'_> {
             previous = Some(older);
         }
         movers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::ring::layout::tests::member;
+    use crate::protocol::ring::{BucketSettings, Grid, planner};
+
+    #[test]
+    fn known_movers_equal_those_of_a_fresh_copy_of_the_layout() {
+        let members = |count| (1..=count).map(|number| member(number, "home", "z", 1)).collect::<Vec<_>>();
+        let first = planner::initial_layout("test", Grid::new(64).unwrap(), 5, BucketSettings::default(), members(12));
+        let first = first.unwrap();
+        let second = planner::plan(&first, members(13)).unwrap();
+        let third = planner::plan(&second, members(14)).unwrap();
+
+        let mut different = BTreeSet::new();
+        for older in [&first, &second] {
+            for removed in [BTreeSet::new(), third.stores().collect()] {
+                let movers = Movers::between(older, &third, &removed);
+                assert_eq!(movers, Movers::between(older, &Layout::decode(&third.encode()).unwrap(), &removed));
+                different.insert((movers.gainers, movers.all));
+            }
+        }
+        assert!(different.len() > 1, "the cases do not tell the keys apart");
     }
 }
