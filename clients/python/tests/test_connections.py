@@ -147,19 +147,21 @@ def open_sockets() -> int:
 
 @pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="needs /proc")
 def test_cancelled_calls_leak_no_sockets(cluster: Cluster, key: str) -> None:
-    async def leaked() -> int:
+    async def cancel_calls() -> None:
         before = open_sockets()
         async with AsyncClient(cluster.endpoints, timeout=DEADLINE) as client:
             # Each call is cancelled after another number of the loop's turns, so that some end in every step.
-            for turns in list(range(20)) * 10:
+            for turns in list(range(20)) * 30:
                 call = asyncio.create_task(client.bucket("plain").get(key))
                 for _ in range(turns):
                     await asyncio.sleep(0)
                 call.cancel()
                 await asyncio.wait([call])
-        return open_sockets() - before
+            # The client may keep idle connections, for a call and for a probe beside it.
+            assert open_sockets() - before <= 2 * len(cluster.endpoints)
+        assert open_sockets() <= before
 
-    assert asyncio.run(leaked()) <= 0
+    asyncio.run(cancel_calls())
 
 
 def test_a_thousand_tasks_share_a_bounded_number_of_connections(cluster: Cluster, client: Client, key: str) -> None:
