@@ -43,7 +43,7 @@ def increment(request: pytest.FixtureRequest) -> Increment:
 
 
 @contextmanager
-def replying(response: bytes) -> Iterator[tuple[int, threading.Semaphore]]:
+def replying(response: bytes, before_close: Callable[[], object] = tuple) -> Iterator[tuple[int, threading.Semaphore]]:
     """Yields the port of a server that answers one request on each connection, and a count of the closed ones."""
     closed = threading.Semaphore(0)
 
@@ -53,6 +53,7 @@ def replying(response: bytes) -> Iterator[tuple[int, threading.Semaphore]]:
                 with listener.accept()[0] as connection:
                     connection.recv(65536)
                     connection.sendall(response)
+                    before_close()
                 closed.release()
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -88,6 +89,14 @@ def test_the_timeout_covers_a_lookup(increment: Increment, monkeypatch: pytest.M
         assert not has_resolved.is_set()
 
 
+def test_a_slow_lookup_starts_those_of_the_others(increment: Increment, monkeypatch: pytest.MonkeyPatch) -> None:
+    # No lookup ends until both have begun, and the call has only one attempt.
+    both = threading.Barrier(2, timeout=DEADLINE / 8)
+    resolve_node(monkeypatch, ["127.0.0.1"], both.wait)
+    with replying(SIZED) as (port, _), replying(SIZED) as (other, _):
+        assert increment(f"http://node.test:{port},http://node.test:{other}", timeout=DEADLINE, max_attempts=1) == 1
+
+
 @contextmanager
 def silent(address: str, port: int) -> Iterator[None]:
     """Makes the kernel ignore connections to a loopback address, by filling a listener's queue."""
@@ -109,6 +118,27 @@ def test_a_call_that_ends_in_the_tls_handshake_is_not_applied(increment: Increme
 def test_a_connection_that_closed_while_idle_fails_no_request(increment: Increment) -> None:
     with replying(SIZED) as (port, closed):
         assert increment(f"http://127.0.0.1:{port}", 3, closed.acquire, timeout=DEADLINE, max_attempts=1) == 3
+
+
+def test_a_connection_that_closed_while_the_loop_was_blocked_fails_no_request() -> None:
+    async def increment_twice() -> None:
+        async with AsyncClient(f"http://127.0.0.1:{port}", timeout=DEADLINE, max_attempts=1) as client:
+            for _ in range(2):
+                assert await client.bucket("b").increment("k", blind=True) == 1
+                may_close.release()
+                closed.acquire()
+                time.sleep(0.1)
+
+    may_close = threading.Semaphore(0)
+    with replying(SIZED, may_close.acquire) as (port, closed):
+        asyncio.run(increment_twice())
+
+
+def test_a_client_works_in_one_event_loop_after_another(cluster: Cluster, key: str) -> None:
+    bucket = AsyncClient(cluster.endpoints, timeout=DEADLINE, max_attempts=1).bucket("plain")
+    for value in (b"1", b"2", b"3"):
+        asyncio.run(bucket.put(key, value))
+        assert asyncio.run(bucket.get(key)).value == value
 
 
 RESPONSES = {

@@ -16,12 +16,14 @@ from contextlib import nullcontext, suppress
 from typing import Generic, TypeVar, cast
 
 from ._http import Endpoint, Exchange, NoResponse, Response, ResponseReader
-from ._lookup import Lookup, time_left, with_time_limits
+from ._lookup import Lookup, lookups_of, time_left, with_time_limits
 
 # For each endpoint: the idle connections, and the asyncio client's requests in flight, apart from long polls.
 MAX_CONNECTIONS = 256
 # Nodes and proxies close an idle connection later than this, so they rarely do as a request is sent.
 IDLE_SECONDS = 5
+# The idle time after which an event loop looks for a close that has arrived, but has not been read.
+_CHECK_AFTER_IDLE = 0.02
 _READ_BYTES = 1 << 16
 _RESET_ON_CLOSE = socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
 
@@ -128,8 +130,8 @@ C = TypeVar("C", _BlockingConnection, _AsyncConnection)
 class _Host(Generic[C]):
     """One endpoint's addresses and idle connections. It has no mutex, which a forked child could inherit locked."""
 
-    def __init__(self, endpoint: Endpoint) -> None:
-        self.lookup = Lookup(endpoint)
+    def __init__(self, lookup: Lookup) -> None:
+        self.lookup = lookup
         self._idle: deque[tuple[float, C]] = deque()
         self._is_closed = False
 
@@ -143,6 +145,10 @@ class _Host(Generic[C]):
             if time.monotonic() < expires_at and connection.is_open():
                 return connection
             connection.close()
+
+    def idle_time(self) -> float:
+        """Returns how long the connection that `take` tries first has been idle."""
+        return time.monotonic() - (self._idle[-1][0] - IDLE_SECONDS) if self._idle else 0
 
     def release(self, connection: C) -> None:
         if not connection.reader.is_reusable:
@@ -167,7 +173,7 @@ class BlockingPool:
     """Connections that threads can share. Closing it leaves a request in flight to end by itself."""
 
     def __init__(self, endpoints: Iterable[Endpoint], tls: ssl.SSLContext | None) -> None:
-        self._hosts = {endpoint: _Host[_BlockingConnection](endpoint) for endpoint in endpoints}
+        self._hosts = {endpoint: _Host[_BlockingConnection](found) for endpoint, found in lookups_of(endpoints).items()}
         self._tls = tls
 
     def close(self) -> None:
@@ -215,7 +221,7 @@ class AsyncPool:
     """The connections of one event loop. Closing it fails the requests in flight."""
 
     def __init__(self, endpoints: Iterable[Endpoint], tls: ssl.SSLContext | None) -> None:
-        self._hosts = {endpoint: _Host[_AsyncConnection](endpoint) for endpoint in endpoints}
+        self._hosts = {endpoint: _Host[_AsyncConnection](found) for endpoint, found in lookups_of(endpoints).items()}
         # A burst of tasks would otherwise use up the process's file descriptors.
         self._slots = {endpoint: asyncio.Semaphore(MAX_CONNECTIONS) for endpoint in self._hosts}
         self._busy: set[_AsyncConnection] = set()
@@ -247,6 +253,10 @@ class AsyncPool:
 
     async def _send(self, exchange: Exchange) -> Response | NoResponse:
         host = self._hosts[exchange.endpoint]
+        if host.idle_time() > _CHECK_AFTER_IDLE:
+            # A write on a closed connection has an unknown outcome. Two turns of the loop include a poll of sockets.
+            await asyncio.sleep(0)
+            await asyncio.sleep(0)
         try:
             connection = host.take() or await self._connect(exchange, host.lookup)
         except OSError as error:

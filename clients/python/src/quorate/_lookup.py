@@ -1,7 +1,8 @@
 """Name lookups that a caller can stop waiting for.
 
 `getaddrinfo` has no timeout, so it runs in a thread. Callers share a lookup, and its result for a few seconds. So
-if a lookup outlasts one attempt, the next attempt benefits from it.
+if a lookup outlasts one attempt, the next attempt benefits from it. A slow lookup also starts those of the other
+endpoints, whose attempts get less time.
 """
 
 import ipaddress
@@ -9,12 +10,13 @@ import math
 import socket
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import Future
 
 from ._http import Endpoint
 
 _RESULT_LIFETIME = 5
+_SLOW_LOOKUP = 0.1
 # An address of a distant region needs this long, however many others the name has.
 _MIN_CONNECT_TIME = 0.5
 
@@ -22,8 +24,9 @@ _MIN_CONNECT_TIME = 0.5
 class Lookup:
     """The addresses of one endpoint."""
 
-    def __init__(self, endpoint: Endpoint) -> None:
+    def __init__(self, endpoint: Endpoint, of_client: Iterable["Lookup"]) -> None:
         self._endpoint = endpoint
+        self._of_client = of_client
         self._result: Future[list[str]] = Future()
         self._expires_at = 0.0
         try:
@@ -35,9 +38,25 @@ class Lookup:
 
     def addresses(self) -> Future[list[str]]:
         """Returns the current lookup, or starts one. Racing threads may each start their own."""
-        if time.monotonic() < self._expires_at:
+        if self._is_current():
             return self._result
 
+        result = self._start()
+        timer = threading.Timer(_SLOW_LOOKUP, self._start_others)
+        timer.name, timer.daemon = "quorate", True
+        result.add_done_callback(lambda _: timer.cancel())
+        timer.start()
+        return result
+
+    def _is_current(self) -> bool:
+        return time.monotonic() < self._expires_at
+
+    def _start_others(self) -> None:
+        for other in self._of_client:
+            if other is not self and not other._is_current():
+                other._start()
+
+    def _start(self) -> Future[list[str]]:
         result: Future[list[str]] = Future()
         # One caller's timeout must not cancel it for the others.
         result.set_running_or_notify_cancel()
@@ -58,6 +77,13 @@ class Lookup:
         else:
             self._expires_at = time.monotonic() + _RESULT_LIFETIME
             result.set_result(list(dict.fromkeys(str(address[0]) for *_, address in found)))
+
+
+def lookups_of(endpoints: Iterable[Endpoint]) -> dict[Endpoint, Lookup]:
+    lookups: dict[Endpoint, Lookup] = {}
+    for endpoint in endpoints:
+        lookups[endpoint] = Lookup(endpoint, lookups.values())
+    return lookups
 
 
 def with_time_limits(addresses: list[str], deadline: float) -> Iterator[tuple[str, float]]:

@@ -88,7 +88,8 @@ class BlockingRunner:
 
 class AsyncRunner:
     def __init__(self, nodes: Nodes) -> None:
-        self._pool = PerProcess(partial(AsyncPool, nodes.endpoints, nodes.tls))
+        self._nodes = nodes
+        self._pools: PerProcess[dict[asyncio.AbstractEventLoop, AsyncPool]] = PerProcess(dict)
         self._tasks: PerProcess[set[asyncio.Task[None]]] = PerProcess(set)
         self._is_closed = False
 
@@ -98,7 +99,18 @@ class AsyncRunner:
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
-        await self._pool.get().close()
+        await self._pool().close()
+
+    def _pool(self) -> AsyncPool:
+        """Returns the pool of the running event loop, because a connection works only in the loop that opened it."""
+        pools, loop = self._pools.get(), asyncio.get_running_loop()
+        if loop not in pools:
+            # A closed loop can no longer close its connections, so the garbage collector does.
+            for other in list(pools):
+                if other.is_closed():
+                    pools.pop(other, None)
+            pools[loop] = AsyncPool(self._nodes.endpoints, self._nodes.tls)
+        return pools[loop]
 
     async def run(self, plan: Plan[R]) -> R:
         # A hit in the near cache has no steps, so a loop of hits would otherwise keep its subscription from running.
@@ -126,7 +138,7 @@ class AsyncRunner:
     async def _send(self, step: Exchange) -> Reply:
         if self._is_closed:
             raise RuntimeError(_CLOSED)
-        return await self._pool.get().send(step)
+        return await self._pool().send(step)
 
     async def _sleep(self, step: Sleep) -> None:
         if step.until is None:
