@@ -48,6 +48,8 @@ const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_GOSSIP_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout of one gossip request.
 const RPC_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time in which a node that has just started learns the release of each running member.
+const RELEASE_WAIT: Duration = Duration::from_secs(5);
 /// Time for which a fleet gossips about a former member. Each deploy leaves one for every instance.
 const FLEET_FORGET_AFTER: Duration = Duration::from_secs(60);
 
@@ -266,6 +268,21 @@ impl Gossiper {
         let (layout, gossip) = (self.inner.manager.newest()?, self.snapshot());
         let is_too_old = |member: &&Member| gossip.release_of(member.node).is_some_and(|release| release < oldest);
         layout.members().iter().find(is_too_old).map(|member| member.name.clone())
+    }
+
+    /// Like [`Self::member_before`], for a change that cannot be undone. It waits for the gossip of every member, and also
+    /// returns one that is up and has not sent any. One that is down and unknown cannot return until it is upgraded.
+    pub(crate) async fn member_possibly_before(&self, oldest: Release, timeout: Duration) -> Option<String> {
+        let Inner { env, manager, peers, .. } = &*self.inner;
+        let unknown = || {
+            let (layout, gossip) = (manager.newest(), self.snapshot());
+            let members = layout.iter().flat_map(Layout::members);
+            members.filter(|member| gossip.release_of(member.node).is_none()).cloned().collect::<Vec<_>>()
+        };
+        env.deadline_in(timeout.min(RELEASE_WAIT)).wait_until(MIN_GOSSIP_INTERVAL, || unknown().is_empty()).await;
+
+        let silent = unknown().into_iter().find(|member| peers.up().is_up(member.store));
+        self.member_before(oldest).or(silent.map(|member| member.name))
     }
 
     /// Returns buckets of which a node has stranded keys.

@@ -251,7 +251,7 @@ impl BucketChanges {
 
         if spec.order_by.is_some()
             && created
-            && let Some(member) = node.gossiper.member_before(Release::ORDERED_BUCKETS)
+            && let Some(member) = node.gossiper.member_possibly_before(Release::ORDERED_BUCKETS, left() / 2).await
         {
             let detail =
                 format!("order_by needs release {} on every member; upgrade {member}", Release::ORDERED_BUCKETS);

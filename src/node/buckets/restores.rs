@@ -14,7 +14,7 @@ impl BucketChanges {
     pub(crate) async fn record_restore(&self) -> Result<(), Error> {
         let node = &self.node;
         node.ensure_serving()?;
-        if let Some(member) = node.gossiper.member_before(Release::RESTORE_TIMES) {
+        if let Some(member) = node.gossiper.member_possibly_before(Release::RESTORE_TIMES, TIMEOUT / 2).await {
             let detail = format!("{member} runs a release before {}; upgrade it first", Release::RESTORE_TIMES);
             return Err(Error::refused(ErrorCode::LayoutRefused, detail));
         }
