@@ -114,7 +114,7 @@ impl Levels {
             let seen = read(at_w, None, false).await.map_err(failure)?;
             if effect == Effect::Removes || !self.writes_locally() {
                 let level = readable(w);
-                note(&format!("note: too few replicas are up for the read level; read the current version at {level}"));
+                note(&format!("note: the read level was not reached; read the current version at {level}"));
             }
             return Ok(seen);
         };
