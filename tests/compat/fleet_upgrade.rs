@@ -61,7 +61,12 @@ async fn upgrade_and_rollback_fail_no_request_and_lose_no_write() {
     let client = async {
         while !is_done.get() {
             for bucket in BUCKETS.into_iter().chain(["cached"]) {
-                send(call(Method::PUT, bucket, written.get()).body(written.get().to_string())).await;
+                let mut put = call(Method::PUT, bucket, written.get()).body(written.get().to_string());
+                // A proposer of 0.8.0 can lose its key before it knows the outcome. With this, a new owner finds out.
+                if bucket == "atomic" {
+                    put = put.header("idempotency-key", written.get());
+                }
+                send(put).await;
             }
             written.set(written.get() + 1);
             pause(Duration::from_millis(20)).await;

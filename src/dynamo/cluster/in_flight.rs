@@ -4,6 +4,9 @@
 //! (`ChainView::may_ack`). A write takes an [`InFlightGuard`] *before* reading the layouts, so the layout it uses is
 //! at least as new as the guard's.
 //!
+//! A proposer that is about to lose its key stays an owner by not reporting `sync_ack`; see
+//! [`InFlightOps::keep_layout_live`].
+//!
 //! A quorum response must not be counted after the copy behind it is lost: before a damaged replica resyncs, every
 //! owner finishes its open quorums in that partition. An operation takes a [`QuorumGuard`] *before* contacting any
 //! replica and drops it once its outcome is known.
@@ -23,6 +26,8 @@ use crate::protocol::types::sync::Mutex;
 #[derive(Clone, Debug, Default)]
 pub struct InFlightOps {
     register: Arc<Mutex<WritesByLayout>>,
+    /// The writes that need a layout to stay live, by that layout.
+    keeping_live: Arc<Mutex<WritesByLayout>>,
     votes: Arc<OpenQuorums>,
 }
 
@@ -114,6 +119,19 @@ impl InFlightOps {
     #[must_use]
     pub(crate) fn oldest(&self) -> Option<u64> {
         self.register.lock().counts.keys().next().copied()
+    }
+
+    /// Keeps this node from reporting `sync_ack` for a layout after `version`. The caller must then check that reads still
+    /// use `version`, because the report may already be under way.
+    #[must_use]
+    pub(crate) fn keep_layout_live(&self, version: u64) -> InFlightGuard {
+        *self.keeping_live.lock().counts.entry(version).or_default() += 1;
+        InFlightGuard { register: Arc::clone(&self.keeping_live), head: version }
+    }
+
+    /// Returns whether a write needs a layout before `version` to stay live.
+    pub(super) fn needs_layout_before(&self, version: u64) -> bool {
+        self.keeping_live.lock().counts.range(..version).next().is_some()
     }
 
     /// Returns the number of in-flight writes.

@@ -441,6 +441,7 @@ impl LayoutManager {
 
             if let Some(version) = view.may_sync_ack(self.min_sync_ack_version(&progress, snapshot.newest())?)
                 && !self.would_leave_with_writes(&snapshot)
+                && !inner.in_flight.needs_layout_before(version)
                 // Withholding `sync_ack` keeps the older layout live while its owners are copied for a snapshot.
                 && !inner.replica.recovery().snapshot_in_progress()
             {

@@ -99,7 +99,7 @@ impl Route {
         self.live.len() > 1 && !self.is_owner_in(self.live[0].layout, store)
     }
 
-    fn is_owner_in(&self, layout: u64, store: StoreId) -> bool {
+    pub(crate) fn is_owner_in(&self, layout: u64, store: StoreId) -> bool {
         let regions = self.live.iter().filter(|owners| owners.layout == layout).flat_map(|owners| &owners.regions);
         regions.into_iter().any(|region| region.owners.iter().take(region.n).any(|owner| *owner == store))
     }

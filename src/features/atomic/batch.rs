@@ -8,6 +8,7 @@ use super::queue::{Progress, Queued};
 use super::votes::{Candidate, VoteCollector, VoteError};
 use super::{AtomicResult, PageLoader, lock_waits};
 use crate::datatypes::atomic::{Applied, Attempts, Moment, Register, Rejection, Version};
+use crate::dynamo::cluster::InFlightGuard;
 use crate::dynamo::coordinator::object_route::ObjectRoute;
 use crate::dynamo::coordinator::time_left;
 use crate::dynamo::coordinator::write_memory::WriteMemory;
@@ -74,6 +75,8 @@ pub(super) struct Batch<'a> {
     /// Whether the operations are claimed, after which the batch is fixed.
     is_claimed: bool,
     has_prepared: bool,
+    /// Held while this node proposes for a key that the running layout change takes from it.
+    departure: Option<InFlightGuard>,
     attempts: Attempts,
     /// The IDs of the requests that the current proposal applies. Empty during a prepare.
     requests: Vec<u64>,
@@ -91,6 +94,7 @@ impl<'a> Batch<'a> {
             id,
             is_claimed: false,
             has_prepared: false,
+            departure: None,
             attempts: Attempts::new(proposer.inner.me.bits() as u64),
             requests: Vec::new(),
             min_ballot: operations.iter().map(|queued| queued.min_ballot).max().unwrap_or_default(),
@@ -169,6 +173,9 @@ impl<'a> Batch<'a> {
         if !proposer.coordinator().is_synced_owner(&located) {
             return Err(proposer.coordinator().client_error(&ReplicaError::Syncing).into());
         }
+        if !self.attempts.may_have_applied() {
+            self.departure = self.delay_departure(&located)?;
+        }
         let requirement = proposer.votes_needed(&located, self.level)?;
         let _counting = in_flight.begin_quorum(located.place.partition);
 
@@ -210,6 +217,24 @@ impl<'a> Batch<'a> {
         let chosen = Chosen { results, counted: votes.counted(), explain: votes.explain() };
         votes.finish_in_background(guard);
         outcome.map(|()| chosen)
+    }
+
+    /// Keeps a layout change that has already begun from taking the key away, since only an owner can learn the outcome.
+    /// Once reads have switched, that is too late, and the new owners can propose instead.
+    fn delay_departure(&self, located: &ObjectRoute) -> Result<Option<InFlightGuard>, RoundError> {
+        let inner = &self.proposer.inner;
+        if located.route.is_owner_in(located.version(), inner.me)
+            || inner.env.buggify.injects(Bug::ChangeCompletesBetweenRounds)
+        {
+            return Ok(None);
+        }
+
+        let guard = inner.layout_manager.in_flight().keep_layout_live(located.snapshot.read_version());
+        let error = || inner.coordinator.client_error(&ReplicaError::Syncing);
+        if inner.coordinator.layouts_changed(&located.snapshot) {
+            return Err(RoundError::Retry(error()));
+        }
+        if located.route.reads_from(inner.me) { Ok(Some(guard)) } else { Err(error().into()) }
     }
 
     /// Returns the local state if its highest sibling is a proposal by this node's current actor. That actor has

@@ -53,6 +53,8 @@ pub enum Bug {
     DefeatMeansNotApplied,
     /// A proposer acknowledges a new layout while it does not know whether its proposal was chosen.
     LayoutChangesBetweenRounds,
+    /// A proposer lets a change that it had already acknowledged take its key.
+    ChangeCompletesBetweenRounds,
     /// A read returns the highest proposal without confirming that it is chosen.
     ReadSkipsVotes,
     /// A read treats an expired value as absent without committing a delete.

@@ -131,19 +131,45 @@ async fn repeated_round_applies_once(time: SimTime, bug: Option<Bug>) -> bool {
     tokio::join!(world.increment(first), heal).0 == Ok(2)
 }
 
+async fn begin_leave(world: &World, leaver: usize, through: usize) {
+    let admin = world.cluster.node(through).unwrap();
+    let plan = admin.plan(PlanRequest { leave: vec![format!("n{leaver}")], ..PlanRequest::default() }).await.unwrap();
+    admin.commit(plan.id, CommitRequest { version: plan.version, ..CommitRequest::default() }).await.unwrap();
+}
+
 async fn leaving_proposer_learns_its_outcome(time: SimTime, bug: Option<Bug>) -> bool {
+    learns_outcome_while_leaving(time, bug, async |_, _, _| (), begin_leave).await
+}
+
+async fn proposer_that_has_acknowledged_its_leave_learns_its_outcome(time: SimTime, bug: Option<Bug>) -> bool {
+    let steer =
+        |world: &World, gainer, command| world.cluster.node(gainer).unwrap().steer("transfers", command).map(drop);
+    let begin = async |world: &World, leaver, gainer| {
+        steer(world, gainer, WorkerCommand::Pause).unwrap();
+        begin_leave(world, leaver, gainer).await;
+        time.sleep(3 * SECOND).await;
+    };
+    let resume = async |world: &World, _, gainer| steer(world, gainer, WorkerCommand::Resume).unwrap();
+    learns_outcome_while_leaving(time, bug, begin, resume).await
+}
+
+/// Loses the votes of a proposer that leaves. Both steps of the change get that machine, and the one that gains its key.
+async fn learns_outcome_while_leaving(
+    time: SimTime,
+    bug: Option<Bug>,
+    before_write: impl AsyncFnOnce(&World, usize, usize),
+    continue_change: impl AsyncFnOnce(&World, usize, usize),
+) -> bool {
     let (world, [first, .., other]) = start(time, bug).await;
     assert_eq!(world.increment(first).await, Ok(1));
+    before_write(&world, first, other).await;
     world.lose(move |from, _, request| from == first && is_vote(request));
 
     let options = WriteOptions { timeout: 30 * SECOND, ..WriteOptions::default() };
     let increment = world.submit(other, WriteRequest::increment(id("k"), 1).with_options(options));
     let remove_and_heal = async {
         time.sleep(SECOND / 10).await;
-        let admin = world.cluster.node(other).unwrap();
-        let plan =
-            admin.plan(PlanRequest { leave: vec![format!("n{first}")], ..PlanRequest::default() }).await.unwrap();
-        admin.commit(plan.id, CommitRequest { version: plan.version, ..CommitRequest::default() }).await.unwrap();
+        continue_change(&world, first, other).await;
         time.sleep(20 * SECOND).await;
         world.heal();
     };
@@ -206,6 +232,7 @@ needs! {
     proposal_without_a_majority_is_unknown: Bug::DefeatMeansNotApplied;
     repeated_round_applies_once: Bug::RetryIgnoresHistory;
     leaving_proposer_learns_its_outcome: Bug::LayoutChangesBetweenRounds;
+    proposer_that_has_acknowledged_its_leave_learns_its_outcome: Bug::ChangeCompletesBetweenRounds;
     rolled_back_owner_abstains: Bug::UnsyncedOwnerVotes;
     expired_value_does_not_return_on_a_slower_clock: Bug::ReadHidesExpired;
     version_rises_across_gc: Bug::VersionOmitsEpoch;
