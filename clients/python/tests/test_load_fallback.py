@@ -9,7 +9,7 @@ import pytest
 from cluster import DEADLINE, quorate, until
 from proxy import problem, proxy
 
-from quorate import JSON, AsyncClient, Client, NotAppliedError, Put
+from quorate import JSON, AsyncClient, Client, Put, RequestError
 
 NEAR = {"max_bytes": 1 << 20, "max_staleness": 3600}
 
@@ -145,7 +145,8 @@ def test_a_write_to_a_missing_cache_is_not_subject_to_the_rules_of_a_store(clust
 
     with proxy(respond) as (url, _), reporting(url, max_attempts=100) as (client, kinds):
         bucket = client.bucket(key, JSON)
-        with pytest.raises(NotAppliedError):
+        # The last attempt may have too little time for a response, which leaves the outcome unknown.
+        with pytest.raises(RequestError):
             bucket.ensure(role="cache", timeout=0.1)
         is_up.set()
         # In a store bucket, this write would need a context.
