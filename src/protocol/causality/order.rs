@@ -52,9 +52,10 @@ impl Sibling {
 }
 
 impl Object {
-    /// Returns whether the object belongs to a bucket with `order_by`.
+    /// Returns whether the object belongs to a bucket with `order_by`. Such an object has one sibling, so this need not scan
+    /// the thousands that a set can have.
     pub(crate) fn is_ordered(&self) -> bool {
-        self.siblings.iter().any(|sibling| sibling.order().is_some())
+        self.siblings.first().is_some_and(|sibling| sibling.order().is_some())
     }
 
     /// Returns the version that a write of `payload` would lose to. Of equal orders, the write's timestamp is the later.
@@ -79,9 +80,9 @@ impl Object {
         u64::from_str_radix(self.siblings.first()?.order()?.strip_prefix(DELETE)?, 16).ok()
     }
 
-    /// Keeps only the version with the highest rank, if the object is ordered.
+    /// Keeps only the version with the highest rank, if any has an order.
     pub(super) fn drop_lower_ranks(&mut self) {
-        if self.siblings.len() > 1 && self.is_ordered() {
+        if self.siblings.len() > 1 && self.siblings.iter().any(|sibling| sibling.order().is_some()) {
             let highest =
                 self.siblings.iter().max_by_key(|sibling| (sibling.order(), sibling.dot.stamp, sibling.dot.actor));
             let highest = highest.map(|sibling| sibling.dot);

@@ -107,6 +107,24 @@ async fn node_meets_the_contract() {
     stop(nodes).await;
 }
 
+/// A replica must not scan the key once for each of its entries.
+#[tokio::test(flavor = "multi_thread")]
+async fn every_replica_updates_the_largest_set_and_map_at_the_default_timeout() {
+    let _cpu = cpu::exclusive().await;
+    let nodes = cluster(3).await;
+    let open = async |mode| create(nodes[0].open_bucket(mode).unwrap(), mode).await.write_level(Level::All);
+    let (sets, maps) = (open("set").await.sets(), open("map").await.maps::<Value>());
+
+    let names = || (1..10_000).map(|number| number.to_string());
+    sets.timeout(TIMEOUT).patch("k", names().fold(Update::new(), Update::insert)).await.unwrap();
+    let fields = names().fold(Update::new(), |update, name| update.set(name, &1).unwrap());
+    maps.timeout(TIMEOUT).patch("k", fields).await.unwrap();
+
+    assert_eq!(sets.add("k", "last").await.unwrap().len(), 10_000);
+    assert_eq!(maps.set("k", "last", &1).await.unwrap().as_object().unwrap().len(), 10_000);
+    stop(nodes).await;
+}
+
 #[cfg(all(feature = "http", feature = "client"))]
 #[tokio::test]
 async fn client_meets_the_contract_with_and_without_near_cache_and_session() {
