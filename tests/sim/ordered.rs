@@ -6,7 +6,7 @@ use quorate::options::{WriteOptions, WriteRequest};
 use quorate::platform::transport::messages::RequestBody;
 use quorate::sim::cluster::Setup;
 use quorate::sim::time::SimTime;
-use quorate::{Kv as _, Level, WriteAnswer};
+use quorate::{ErrorCode, HandleError, Kv as _, Level, WriteAnswer};
 use serde_json::{Value, json};
 
 use crate::harness::{SECOND, kill_and_wait, sim, start_cluster};
@@ -157,5 +157,26 @@ fn delete_lasts_for_the_ttl_of_its_bucket() {
         assert_eq!(records(&world), [0; 3]);
         assert!(!write(&world, 1, "k", Some(1), at(Level::Quorum)).await.superseded);
         assert_eq!(world.read(2, id(BUCKET, "k")).await.unwrap(), "[1]");
+    });
+}
+
+/// Heartbeats show that the others run, but only their gossip tells whether they can read the new layout.
+#[test]
+fn restarted_node_creates_no_ordered_bucket_until_it_knows_every_release() {
+    sim(1, |time| async move {
+        let world = World::of(time, Setup::new(1, 3)).await;
+        world.lose(|_, _, body| matches!(body, RequestBody::Gossip(_)));
+        world.kill(0);
+        world.revive(0).await;
+
+        let bucket = world.cluster.node(0).unwrap().open_bucket(BUCKET).unwrap();
+        let Err(HandleError::Kv(refusal)) = bucket.configure(settings()).await else { panic!("it was created") };
+        assert_eq!(refusal.code, ErrorCode::LayoutRefused, "{refusal}");
+
+        let heal = async {
+            time.sleep(SECOND).await;
+            world.heal();
+        };
+        tokio::join!(bucket.configure(settings()), heal).0.unwrap();
     });
 }

@@ -1,5 +1,6 @@
 //! One scenario for each rule of the protocol. Each acts right after its fault, before repair can hide a mistake.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -153,6 +154,46 @@ async fn proposer_that_has_acknowledged_its_leave_learns_its_outcome(time: SimTi
     learns_outcome_while_leaving(time, bug, begin, resume).await
 }
 
+/// Three clients share a key while its proposer leaves, loses its votes, and another owner restarts.
+async fn clients_learn_every_outcome_during_a_leave_and_two_faults(time: SimTime, bug: Option<Bug>) -> bool {
+    let (world, [first, second, third, other]) = start(time, bug).await;
+    let steer = |command| world.cluster.node(other).unwrap().steer("transfers", command).unwrap();
+    steer(WorkerCommand::Pause);
+    begin_leave(&world, first, other).await;
+
+    let (is_done, is_in_doubt) = (Cell::new(false), Cell::new(false));
+    let client = async |machine| {
+        let mut applied = 0;
+        while !is_done.get() {
+            let options = WriteOptions { timeout: 30 * SECOND, ..WriteOptions::default() };
+            match world.submit(machine, WriteRequest::increment(id("k"), 1).with_options(options)).await {
+                Ok(_) => applied += 1,
+                Err(error) if error.outcome == Outcome::NotApplied => {}
+                Err(_) => is_in_doubt.set(true),
+            }
+            time.sleep(SECOND / 5).await;
+        }
+        applied
+    };
+    let faults = async {
+        time.sleep(3 * SECOND).await;
+        world.lose(move |from, _, request| from == first && is_vote(request));
+        world.kill_noticeably(third).await;
+        steer(WorkerCommand::Resume);
+        time.sleep(2 * SECOND).await;
+        world.revive(third).await;
+        time.sleep(15 * SECOND).await;
+        world.heal();
+        time.sleep(10 * SECOND).await;
+        is_done.set(true);
+    };
+    let (applied, ()) = tokio::join!(join_all([second, other, other].map(&client)), faults);
+
+    assert!(!world.owners(&id("k")).contains(&first), "the change must have taken the key");
+    assert!(applied.iter().all(|count| *count > 20), "{applied:?}");
+    !is_in_doubt.get() && world.read(other, id("k")).await.unwrap() == applied.iter().sum::<u32>().to_string()
+}
+
 /// Loses the votes of a proposer that leaves. Both steps of the change get that machine, and the one that gains its key.
 async fn learns_outcome_while_leaving(
     time: SimTime,
@@ -233,6 +274,7 @@ needs! {
     repeated_round_applies_once: Bug::RetryIgnoresHistory;
     leaving_proposer_learns_its_outcome: Bug::LayoutChangesBetweenRounds;
     proposer_that_has_acknowledged_its_leave_learns_its_outcome: Bug::ChangeCompletesBetweenRounds;
+    clients_learn_every_outcome_during_a_leave_and_two_faults: Bug::ChangeCompletesBetweenRounds;
     rolled_back_owner_abstains: Bug::UnsyncedOwnerVotes;
     expired_value_does_not_return_on_a_slower_clock: Bug::ReadHidesExpired;
     version_rises_across_gc: Bug::VersionOmitsEpoch;
